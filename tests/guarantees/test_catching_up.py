@@ -10,9 +10,9 @@ import pytest
 from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.store.bootstrap import OWING_INTERVAL_MS
+from quorate.dynamo.store.bootstrap import HINT_POLL_INTERVAL_MS
 from quorate.net.messages import PeerMessage
-from quorate.node.admin.reports.readiness import PATIENCE_MS
+from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS
 from tests.unit.cluster_client import call
 from tests.unit.indexed_bucket import KEYS, create, fill, put
 from tests.unit.membership_cluster import MembershipCluster
@@ -59,7 +59,7 @@ def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
     cluster = Returning()
     cluster.leave()
     cluster.come_back_slowly(20)
-    cluster.world.run(OWING_INTERVAL_MS / 5)
+    cluster.world.run(HINT_POLL_INTERVAL_MS / 5)
     assert cluster.catching_up() == []
 
 
@@ -117,7 +117,7 @@ def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
 
 def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None:
     cluster = Returning()
-    cluster.world.run(PATIENCE_MS)
+    cluster.world.run(MEMBER_WAIT_MS)
     cluster.isolate(AWAY)
     cluster.cut_links -= {(AWAY, 1), (1, AWAY)}
     cluster.connect(1, AWAY)

@@ -29,7 +29,7 @@ from quorate.metadata.contents import of_value
 from quorate.metadata.messages import Candidacy
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
-from quorate.server.directory.data_directory import OTHERS, DataDirectory
+from quorate.server.directory.data_directory import GROUP_AND_OTHER_BITS, DataDirectory
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
@@ -293,7 +293,7 @@ VALUE = "4111-1111-1111-1111"
 
 def open_to_others(folder: Path) -> list[str]:
     found = [folder, *folder.rglob("*")]
-    return [f"{path} {path.stat().st_mode:o}" for path in found if path.stat().st_mode & OTHERS]
+    return [f"{path} {path.stat().st_mode:o}" for path in found if path.stat().st_mode & GROUP_AND_OTHER_BITS]
 
 
 @pytest.mark.extended

@@ -28,7 +28,7 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import Became, Standing, establish, identify
+from quorate.server.cluster.identity import NewMembership, StartupIdentity, establish, identify
 from quorate.server.cluster.joining import Application, Waiting, check_membership, prepare
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
@@ -78,7 +78,7 @@ class Wait:
         of = self.application.candidacy
         return msgspec.structs.replace(make_member(9, of.peer_address), id=of.id, name=of.name)
 
-    async def result(self) -> Became | None:
+    async def result(self) -> NewMembership | None:
         async with asyncio.timeout(WAIT_SECONDS):
             return await self.task
 
@@ -155,15 +155,15 @@ def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Pa
     value = msgspec.structs.replace(value, body=msgspec.msgpack.encode({**body, "later": 1}))
     identity = Identity(CLUSTER_ID, member.id, member.name, 9, "memory", feature_level=FEATURE_LEVEL_MAX)
     cluster = joined_cluster("", "memory", value, 60)
-    directory.stand(Candidate(member.id, member.name))
+    directory.save_candidate(Candidate(member.id, member.name))
 
-    def begin(joined: Became | None, **changes: Any) -> Standing:
+    def begin(joined: NewMembership | None, **changes: Any) -> StartupIdentity:
         settings = NodeConfiguration(**changes)
         standing = identify(settings, directory, joined)
         establish(standing, directory)
         return standing
 
-    born = begin(Became(identity, cluster))
+    born = begin(NewMembership(identity, cluster))
     assert born.newborn and born.is_new and born.cluster.founding() == value and not directory.candidate_path.exists()
     again = begin(None)
     assert (again.newborn, again.identity, again.cluster.founding()) == (False, identity, value)

@@ -176,7 +176,7 @@ def test_a_delayed_attempt_closes_no_connection_that_is_in_use(
             await high.until_connected(1)
             await low.until_connected(2)
             async with asyncio.timeout(WAIT_SECONDS):
-                while low.transport._strangers or high.transport._strangers:  # noqa: ASYNC110 - no event reports this
+                while low.transport._unauthenticated or high.transport._unauthenticated:  # noqa: ASYNC110 - no event reports this
                     await asyncio.sleep(0)
             high.transport.send(1, WriteReply(1, 0))
             await low.until(lambda: low.handler.messages != [])

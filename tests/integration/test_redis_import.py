@@ -168,7 +168,7 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
     redis.rpush("queue:a", "x", "y")
     redis.set("queue:large", b"x" * 3_000_000)
     succeeded(shared_cluster, "bucket", "set", "queue", "conflicts=none")
-    each, lost = Server.each, []
+    each, lost = Server.pipeline_commands, []
 
     def losing_a_reply(self: Server, commands: Iterable[Command], *window: int) -> Iterator[Any]:
         sent = list(commands)
@@ -178,7 +178,7 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
             raise Unavailable("the connection was closed")
         return iter(replies)
 
-    monkeypatch.setattr(Server, "each", losing_a_reply)
+    monkeypatch.setattr(Server, "pipeline_commands", losing_a_reply)
     code, result = run_import(f"redis://127.0.0.1:{port}/0")
     assert (code, len(lost), result["imported"], result["updated"]) == (0, 1, 2, 0)
     assert client_of(shared_cluster).lrange("queue:a", 0, -1) == [b"x", b"y"]

@@ -171,7 +171,7 @@ async def story(nodes: Nodes, link: HttpLink, table: Table) -> None:
             await turned.get()
 
     async with asyncio.TaskGroup() as tasks:
-        for number, turn in enumerate([ledger.follow, *[ledger.turn] * CLIENTS], start=1):
+        for number, turn in enumerate([ledger.follow, *[ledger.take_turn] * CLIENTS], start=1):
             tasks.create_task(repeat(turn, SeededRng(number)))
         tasks.create_task(ledger.add_index(rng))
         await disturb(nodes, turns)

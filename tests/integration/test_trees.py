@@ -39,7 +39,7 @@ def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
         assert engine.report.clean
         for row, stored in engine.scan(Space.META, checkpoint_key(0), checkpoint_key(partitions)):
             for leaves in msgspec.msgpack.decode(opened(stored, row))[2].values():
-                saved.plant(int.from_bytes(row[-2:], "big"), leaves)
+                saved.set_leaves(int.from_bytes(row[-2:], "big"), leaves)
         records = 0
         for key, stored in engine.scan(Space.DATA, b"", b"\xff\xff"):
             made.update(key, unpack(key, stored)[0])

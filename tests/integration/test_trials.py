@@ -19,7 +19,7 @@ from quorate.base.ports import Space
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.trials.__main__ import main, report_as_json
 from quorate_testing.trials.cluster import RealCluster
-from quorate_testing.trials.nemesis import NEMESES, Scene, pause
+from quorate_testing.trials.nemesis import NEMESES, FaultTarget, pause
 from quorate_testing.trials.run import Options, Report, run_trial
 from quorate_testing.trials.verdict import open_stores, stored_in
 from tests.conftest import EVENT_TIMEOUT_S
@@ -38,11 +38,11 @@ def run(trial: str, cycles: int = 1, **options: Any) -> Report:
 
 
 @pytest.fixture
-def scenes(monkeypatch: pytest.MonkeyPatch) -> list[Scene]:
+def scenes(monkeypatch: pytest.MonkeyPatch) -> list[FaultTarget]:
     """Has the trial "pause" go on until its clients have done `ENOUGH`, however slow the machine is."""
-    played: list[Scene] = []
+    played: list[FaultTarget] = []
 
-    async def pause_and_go_on(scene: Scene) -> None:
+    async def pause_and_go_on(scene: FaultTarget) -> None:
         played.append(scene)
         await pause(scene)
         async with asyncio.timeout(EVENT_TIMEOUT_S):
@@ -85,7 +85,7 @@ def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
 
 
 @pytest.mark.slow
-def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(scenes: list[Scene]) -> None:
+def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(scenes: list[FaultTarget]) -> None:
     taken: list[bytes] = []
 
     def take_one_away(cluster: RealCluster) -> None:

@@ -10,5 +10,5 @@ from quorate_testing.trials.node import main
 
 if __name__ == "__main__":
     run_upon_sources()  # What is compiled cannot be replaced.
-    RegisterValue._meets = lambda self, request: True  # type: ignore[method-assign]
+    RegisterValue._meets_condition = lambda self, request: True  # type: ignore[method-assign]
     sys.exit(main())

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf
 
-from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, unobstructed, vouches
+from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, reusable_actor, vouches
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
@@ -107,7 +107,7 @@ def by_the_rule(store: PureStore, seen: VersionVector) -> Actor:
         and vouches(disk.marker, store.floor_epoch, store.member)
         and remembers(disk.marker, disk.record.clock, seen)
     ):
-        return unobstructed(disk.marker, disk.record, seen) or store.mint()
+        return reusable_actor(disk.marker, disk.record, seen) or store.mint()
     store.disk = replace(disk, marker=0)
     return store.mint()
 
@@ -128,7 +128,7 @@ def floor_never_raised(store: PureStore, seen: VersionVector) -> Actor:
     """Control: markers are trusted whatever happened to the disk."""
     disk = store.disk
     if disk.record is not None and vouches(disk.marker, 0, store.member):
-        return unobstructed(disk.marker, disk.record, seen) or store.mint()
+        return reusable_actor(disk.marker, disk.record, seen) or store.mint()
     return store.mint()
 
 

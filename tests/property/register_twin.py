@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from itertools import combinations, permutations
 
 from quorate_testing.sim.base.history import OK, UNKNOWN
-from quorate_testing.sim.registers.history import CAS, READ, WRITE, Kind, Operation, Value, checked
+from quorate_testing.sim.registers.history import CAS, READ, WRITE, Kind, Operation, Value, constraining_operations
 
 
 def brute_force(operations: Sequence[Operation]) -> bool:
     """Check the definition: there is an order of all successful operations and some unknown ones that respects real
     time, and in which every answer is that of a register."""
-    said = checked(operations)
+    said = constraining_operations(operations)
     must = [operation for operation in said if operation.outcome == OK]
     may = [operation for operation in said if operation.outcome == UNKNOWN]
     chosen = (must + list(some) for count in range(len(may) + 1) for some in combinations(may, count))

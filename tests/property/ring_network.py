@@ -21,7 +21,7 @@ import msgspec
 from quorate.base.errors import Unavailable
 from quorate.metadata.paxos import protocol as rc
 from quorate.metadata.paxos.chain import RingChain
-from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
 from quorate.metadata.paxos.protocol import RingId, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
@@ -139,8 +139,8 @@ class Node:
         incarnation = self.incarnation
         self.network.at(delay_ms, lambda: action() if self.incarnation == incarnation else None)
 
-    def once_durable(self, held: Held[Any], then: Callable[[Any], None]) -> None:
-        state = held.take()
+    def once_durable(self, held: HeldReply[Any], then: Callable[[Any], None]) -> None:
+        state = held.state_to_sync()
         if state is None:
             then(held.saved())
             return
@@ -208,7 +208,7 @@ class Node:
             self.recovery = RecoveryRound(self.number, self.chain.ring, self.network.random.getrandbits(64))
             for to, question in self.recovery.questions():
                 self.send(to, question)
-        unfinished = self.chain.unfinished
+        unfinished = self.chain.undecided_ring
         if unfinished is not None and unfinished == self.seen_unfinished and not self.busy:
             self.propose(unfinished)
         self.seen_unfinished = unfinished

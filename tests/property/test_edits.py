@@ -10,7 +10,7 @@ from quorate.base.errors import PeerError
 from quorate.dynamo.versions.record import encode_record
 from quorate.dynamo.versions.record_types import Record
 from quorate.storage.element_types import Element
-from quorate.values.crdt.edits import edited, edits_between
+from quorate.values.crdt.edits import apply_edits, edits_between
 from quorate.values.crdt.messages import EDITS_MAX
 from quorate.values.elements.elements import SET
 from tests.sampling import examples
@@ -38,14 +38,14 @@ def test_edits_turn_the_first_record_into_the_second(removed: list[int], replace
     after = b"".join(row for number, row in enumerate(rows) if number not in removed)
     edits = edits_between(before, after)
     assert edits or before == after, "a few changes of many rows are worth sending alone"
-    assert edited(before, edits) == after
+    assert apply_edits(before, edits) == after
 
 
 @examples(30)
 @given(st.binary(max_size=400), st.binary(max_size=400))
 def test_edits_of_arbitrary_records_are_correct_or_absent(before: bytes, after: bytes) -> None:
     edits = edits_between(before, after)
-    assert not edits or edited(before, edits) == after
+    assert not edits or apply_edits(before, edits) == after
 
 
 @pytest.mark.parametrize("without", [0, 1, 7_000, 9_999])
@@ -53,7 +53,7 @@ def test_only_the_added_or_removed_member_is_sent(without: int) -> None:
     whole, less = collection(10_000), collection(10_000, without)
     for before, after in ((whole, less), (less, whole)):
         edits = edits_between(before, after)
-        assert edited(before, edits) == after
+        assert apply_edits(before, edits) == after
         assert sum(len(replacement) for _, _, replacement in edits) < 200
 
 
@@ -63,10 +63,10 @@ def test_a_change_too_large_for_one_message_is_not_sent_as_edits() -> None:
     after = b"".join(row.upper() if number % 30 == 0 else row for number, row in enumerate(rows))
     edits = edits_between(before, after)
     assert len(edits) in (0, EDITS_MAX)
-    assert not edits or edited(before, edits) == after
+    assert not edits or apply_edits(before, edits) == after
 
 
 @pytest.mark.parametrize("edits", [((3, 2, b""),), ((0, 9, b""),), ((2, 3, b""), (1, 4, b""))])
 def test_edits_that_are_not_in_order_are_refused(edits: tuple[tuple[int, int, bytes], ...]) -> None:
     with pytest.raises(PeerError, match="not in order"):
-        edited(b"before", edits)
+        apply_edits(b"before", edits)

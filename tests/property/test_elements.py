@@ -25,7 +25,7 @@ from quorate.dynamo.versions.record import (
     decode_record,
     encode_record,
 )
-from quorate.node.upkeep.tombstones.rules import collected
+from quorate.node.upkeep.tombstones.rules import after_collection
 from quorate.values.crdt.sums import (
     CATCH_UP_MS,
     DELIVERY_MS,
@@ -249,7 +249,7 @@ def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
                 if event.expiry_ms <= now_ms and not could_extend:
                     assert count == 0, "its lifetime has ended"
             assert_merges_alike([record for record, _ in rng.choices(history.copies, k=3)])
-            if collected(replica.record, history.now_ms) is None:
+            if after_collection(replica.record, history.now_ms) is None:
                 assert not read
 
 

@@ -20,7 +20,7 @@ import pytest
 from quorate.metadata.paxos import protocol as rc
 from quorate.metadata.paxos import voting_rights
 from quorate.metadata.paxos.chain import RingChain
-from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.protocol import RingId, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
@@ -94,7 +94,7 @@ class World:
                 recovery.on_answer(voter, self.chains[voter].on_recovery_question(question))
         if recovery.newer is not None:
             self.adopt(number, recovery.newer)
-        elif recovery.brings_something:
+        elif recovery.has_result:
             done(chain.recover(recovery))
 
     def tell(self) -> None:
@@ -156,8 +156,8 @@ class World:
         self.incarnation[number].add(chain.ring.id)
 
 
-def done(held: Held[Any]) -> Any:
-    held.take()
+def done(held: HeldReply[Any]) -> Any:
+    held.state_to_sync()
     return held.saved()
 
 

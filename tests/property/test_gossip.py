@@ -96,7 +96,7 @@ def test_a_gossip_comparison_finds_what_each_side_lacks_and_little_else(
 ) -> None:
     here, there = table_of(left), table_of(right)
     ours, theirs = here.states(), there.states()
-    groups = here.differing(there.sums)
+    groups = here.differing_groups(there.sums)
     assert groups == sum(
         1 << group
         for group in range(GROUPS)

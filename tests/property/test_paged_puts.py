@@ -31,7 +31,7 @@ from quorate.values.elements.merge import unseen_elements
 from quorate.values.pages import layout
 from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.results import got
-from quorate.values.plain.second_round import told
+from quorate.values.plain.second_round import conflict_report
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import Rules
 from tests.property.paged_records import FANOUT, replicas, writes
@@ -145,7 +145,9 @@ def test_a_contested_put_has_the_same_result_with_and_without_pages(
     merged = store.synced(key.key, key.versions[-1], sent)
     rival = Record(merged.clock, [*sent.siblings, *decode_record(key.put(sent, request)[1]).siblings], merged.elements)
     for flags, held in ((FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS, rival), (FLAG_REPLACES_ALL, merged)):
-        found, model = [told(flags, sent, one, b"", False, Record({}, [])) for one in (held, key.plain(held))]
+        found, model = [
+            conflict_report(flags, sent, one, b"", False, Record({}, [])) for one in (held, key.plain(held))
+        ]
         if found is None:
             assert model is None
             return

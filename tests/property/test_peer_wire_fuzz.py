@@ -67,7 +67,7 @@ def test_the_reader_yields_frames_or_raises_a_peer_error(pieces: list[bytes], li
             fed += len(piece)
             for sent_ms, body in reader.frames(piece):
                 assert sent_ms >= 0.0 and 1 <= len(body) <= limit_bytes
-            assert len(reader._held) <= min(fed, limit_bytes + 4)
+            assert len(reader._partial_frame) <= min(fed, limit_bytes + 4)
     except PeerError:
         pass
 

@@ -23,7 +23,7 @@ def test_exactly_the_differing_records_are_transferred(
     comparison = Comparison(sorted(asker.items()))
     seen = [key for key in sorted(answerer) if not covered or key <= covered]
     sent = [key for key in seen if comparison.lacks(key, answerer[key])]
-    wanted = comparison.wanted(covered)
+    wanted = comparison.wanted_keys(covered)
     in_reach = [key for key in KEYS if not covered or key <= covered]
     assert sent == [key for key in in_reach if key in answerer and asker.get(key) != answerer[key]]
     assert wanted == [key for key in in_reach if key in asker and answerer.get(key) != asker[key]]
@@ -43,7 +43,7 @@ def test_any_split_into_ranges_brings_both_replicas_to_the_union(
         comparison = Comparison(listed)
         seen = [key for key in sorted(other) if key > after and (not upto or key <= upto)]
         sent = [key for key in seen if comparison.lacks(key, other[key])]
-        wanted = comparison.wanted(b"")
+        wanted = comparison.wanted_keys(b"")
         for key in sent:
             one[key] = max(one.get(key, 0), other[key])
         for key in wanted:

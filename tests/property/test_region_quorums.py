@@ -76,7 +76,7 @@ def following(present: ClusterMetadata, rng: random.Random) -> tuple[str, Cluste
         return what, succession.with_buckets(present, present.buckets.changed(rng.choice(BUCKETS), change))
     if what == "plan":
         return what, succession.started(present, some_plan(present, rng), present.buckets)
-    return what, succession.advanced(present) if what == "advance" else succession.taken_back(present)
+    return what, succession.advance_stage(present) if what == "advance" else succession.abort_plan(present)
 
 
 def sides_of(metadata: ClusterMetadata, bucket: bytes) -> list[Sides]:

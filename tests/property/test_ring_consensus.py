@@ -59,7 +59,7 @@ def first_world() -> World:
     messages = set()
     for number in (1, 2):
         held = RingChain(number, states[number]).begin(VALUES[number])
-        state = held.take()
+        state = held.state_to_sync()
         assert state is not None
         states[number] = state
         proposers[number] = held.saved()
@@ -74,7 +74,7 @@ def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | N
         chain = RingChain(to, world.states[to])
         question = isinstance(message, rc.Prepare)
         held = chain.on_prepare(sender, message) if question else chain.on_accept(sender, message)  # type: ignore[arg-type]
-        state = held.take()
+        state = held.state_to_sync()
         states = world.states if state is None or not lasting else {**world.states, to: state}
         if isinstance(held.saved(), rc.Refusal):
             return None  # an attempt that is refused merely goes on less far

@@ -19,7 +19,7 @@ import pytest
 
 from quorate.metadata.paxos import protocol as rc
 from quorate.metadata.paxos.chain import RingChain
-from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.recovery import RecoveryRound
 from tests.property.ring_network import genesis, planned
@@ -63,9 +63,9 @@ class World:
             chain._attempt = self.proposers[number - 1]
         return chain
 
-    def saved(self, number: int, held: Held[Any]) -> World:
+    def saved(self, number: int, held: HeldReply[Any]) -> World:
         """Return the state after the data that `held` depends on has become durable."""
-        state = held.take()
+        state = held.state_to_sync()
         held.saved()
         if state is None:
             return self
@@ -130,7 +130,7 @@ def copied(world: World, number: int) -> tuple[tuple[Proposer, Proposer], Propos
 def deliver(world: World, sender: int, to: int, message: Any) -> World | None:
     if isinstance(message, rc.Prepare | rc.Accept):
         chain = world.chain(to)
-        held: Held[Any] = (
+        held: HeldReply[Any] = (
             chain.on_prepare(sender, message) if isinstance(message, rc.Prepare) else chain.on_accept(sender, message)
         )
         following = world.saved(to, held)
@@ -198,7 +198,7 @@ def forgotten_promises_do_not_bind(monkeypatch: Monkey) -> None:
 
 
 def who_counts_votes_does_not_say_so(monkeypatch: Monkey) -> None:
-    monkeypatch.setattr(Proposer, "counting", property(lambda _: False))
+    monkeypatch.setattr(Proposer, "awaits_votes", property(lambda _: False))
 
 
 @pytest.mark.slow

@@ -18,9 +18,11 @@ def test_a_hyperloglog_reset_keeps_elements_added_later(seed: int) -> None:
     events = [[b"%d" % rng.randrange(30_000) for _ in range(rng.choice((0, 1, 5, 2_000)))] for _ in range(40)]
     sketch = Sketch(registers_of(events[0]), 1, 0, 0)
     for time, elements in enumerate(events[1:], 1):
-        sketch = sketch_in(Element(HYPERLOGLOG, 1, 1, 0, sketch.raised(registers_of(elements), 2 * time).encoded()))
+        sketch = sketch_in(
+            Element(HYPERLOGLOG, 1, 1, 0, sketch.with_registers(registers_of(elements), 2 * time).encoded())
+        )
     assert sketch.thinned_bytes
     for seen in rng.sample(range(len(events)), 4):
-        rest = sketch.shortened(2 * rng.randint(0, seen)).after_reset(2 * seen)
+        rest = sketch.without_log_until(2 * rng.randint(0, seen)).after_reset(2 * seen)
         assert rest.registers == registers_of([one for elements in events[seen + 1 :] for one in elements])
         assert rest.after_reset(2 * seen) == rest

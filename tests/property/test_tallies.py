@@ -77,7 +77,7 @@ def test_a_get_succeeds_with_r_consistent_answers_and_fails_only_when_that_is_im
             done = True
         elif verdict == get_tally.FETCH:
             assert len(answered) >= needed
-            assert tally.unexplained()
+            assert tally.members_to_fetch()
         elif verdict == get_tally.ASK_ANOTHER:
             assert tally.take_unasked() in REPLICAS
         elif verdict == get_tally.FAIL:
@@ -86,7 +86,7 @@ def test_a_get_succeeds_with_r_consistent_answers_and_fails_only_when_that_is_im
         else:
             assert not counts or len(answered) < needed
     if not done and len(answered) >= needed and answered:
-        assert tally.unexplained()
+        assert tally.members_to_fetch()
 
 
 @examples(30)

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
-from quorate.node.upkeep.tombstones.rules import NEVER, collectable, collected, dead_since_ms, may_be_collected
+from quorate.node.upkeep.tombstones.rules import NEVER, after_collection, collectable, dead_since_ms, may_be_collected
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.observers.record_invariants import check
@@ -53,14 +53,14 @@ def test_collection_removes_only_dead_siblings_and_keeps_the_version_vector(
 ) -> None:
     for record in records:
         living = [sibling for sibling in record.siblings if not is_dead(sibling, horizon_ms)]
-        left = collected(record, horizon_ms)
+        left = after_collection(record, horizon_ms)
         assert collectable(record, horizon_ms) == (len(living) < len(record.siblings))
         if left is None:
             assert living == []
         else:
             assert (left.clock, left.siblings) == (record.clock, living)
             check(left)
-            assert collected(left, horizon_ms) is left
+            assert after_collection(left, horizon_ms) is left
 
 
 @examples(30)
@@ -69,14 +69,14 @@ def test_replicas_converge_whichever_collects_first(records: list[Record], horiz
     """Replicas collect before or after a merge, on one side or on both. Once all have collected, they are identical."""
     for left in records:
         for right in records:
-            expected = collected(sync(left, right), horizon_ms)
-            for one in (left, collected(left, horizon_ms)):
-                for other in (right, collected(right, horizon_ms)):
+            expected = after_collection(sync(left, right), horizon_ms)
+            for one in (left, after_collection(left, horizon_ms)):
+                for other in (right, after_collection(right, horizon_ms)):
                     if one is None or other is None:
                         continue  # Removed whole: that needs the proof, and is judged below.
                     merged = sync(one, other)
                     assert merged.clock == sync(left, right).clock
-                    assert collected(merged, horizon_ms) == expected
+                    assert after_collection(merged, horizon_ms) == expected
 
 
 @examples(30)
@@ -84,7 +84,7 @@ def test_replicas_converge_whichever_collects_first(records: list[Record], horiz
 def test_collecting_revives_no_value(records: list[Record], horizon_ms: int) -> None:
     for left in records:
         for right in records:
-            shorter = collected(left, horizon_ms)
+            shorter = after_collection(left, horizon_ms)
             if shorter is not None:
                 whole = sync(left, right)
                 merged = sync(shorter, right)
@@ -117,7 +117,7 @@ def test_an_expiry_from_a_slow_clock_does_not_backdate_a_value() -> None:
 def test_every_collected_write_is_earlier_than_the_collection_timestamp(records: list[Record], horizon_ms: int) -> None:
     """A restored store may keep a copy with any later event, because that cannot have been collected since."""
     for record in records:
-        if collected(record, horizon_ms) is None:
+        if after_collection(record, horizon_ms) is None:
             older = [one for one in records if all(record.clock.get(actor, 0) >= n for actor, n in one.clock.items())]
             assert all(may_be_collected(one, horizon_ms) for one in older)
             assert not may_be_collected(record, 0)
@@ -193,7 +193,7 @@ class World:
     def _prove(self) -> None:
         first = self.stores[0].disk.record
         horizon_ms = BIRTH_MS + self.now_ms - GRACE_MS
-        if first is not None and collected(first, horizon_ms) is None and self._all_confirm(first):
+        if first is not None and after_collection(first, horizon_ms) is None and self._all_confirm(first):
             self.proofs.append((self.now_ms + self.quiet_ms, horizon_ms, first, []))
 
     def _all_confirm(self, record: Record) -> bool:

@@ -106,8 +106,8 @@ class Stores(RuleBasedStateMachine):
     @rule(one=member, other=member)
     def meet(self, one: int, other: int) -> None:
         mine, theirs = dict(self.stores[one].stamps), dict(self.stores[other].stamps)
-        self.stores[one].meet(theirs, one)
-        self.stores[other].meet(mine, other)
+        self.stores[one].merge_peer_stamps(theirs, one)
+        self.stores[other].merge_peer_stamps(mine, other)
         for number, peer in ((one, other), (other, one)):
             self._check_found(number, peer)
 

@@ -23,7 +23,7 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing
 from quorate.metadata.placement.joint import Change, JointPlacement, JointPlacements
-from quorate.metadata.placement.stages import abort, begin, connecting, next_stage
+from quorate.metadata.placement.stages import abort, begin, next_stage, with_connect_stage
 from quorate.metadata.plans.advance import may_advance
 
 STATES_MAX = 60_000
@@ -101,8 +101,8 @@ def chain(
         side = Side([member(number) for number in sorted(replicas)], [replicas[0]])
         living = [number for number in stopped if number in sets[0]]
         begun = begin(rings[-1], f"plan {index}", side, living if index == 0 else [])
-        if awaits and connecting(begun) != begun:
-            rings.append(connecting(begun))
+        if awaits and with_connect_stage(begun) != begun:
+            rings.append(with_connect_stage(begun))
             begun = next_stage(rings[-1])
         rings.append(begun)
         if index in aborted:

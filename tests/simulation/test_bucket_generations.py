@@ -41,4 +41,4 @@ def test_the_model_allows_a_value_only_while_its_bucket_generation_is_live(
 ) -> None:
     periods = [Period(0, 0, 20), Period(1, 10, 40), Period(0, 30)]
     model = Model(periods, [Write(b"k", b"old", 1, 2)], [Read(b"k", values, at_us, at_us)])
-    assert (not model.unexplained()) == explained
+    assert (not model.unexplained_reads()) == explained

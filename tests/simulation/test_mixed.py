@@ -10,10 +10,10 @@ from click.testing import CliRunner
 from quorate_testing.cli.sim_command import sim_command
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.run import MixedSimulation
-from quorate_testing.sim.mutants.registry import hunted, named
+from quorate_testing.sim.mutants.registry import find_mutant, searchable_mutants
 from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.batch import run_twice
-from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, hunt
+from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, search_seeds
 from quorate_testing.sim.runner.replay import replay_command
 from tests.simulation.tiers import tiers
 
@@ -85,14 +85,14 @@ def test_the_report_counts_the_pairs_of_features_that_interacted(tmp_path) -> No
 
 
 def test_every_searchable_planted_bug_of_the_data_model_has_a_known_seed() -> None:
-    assert CAUGHT_BY.keys() == {name for name, one in hunted().items() if one.options.workload == "mixed"}
+    assert CAUGHT_BY.keys() == {name for name, one in searchable_mutants().items() if one.options.workload == "mixed"}
 
 
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("name", CAUGHT_BY)
 def test_a_planted_bug_is_found(name: str) -> None:
-    mutant = named(name)
-    found = hunt(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
+    mutant = find_mutant(name)
+    found = search_seeds(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
     assert found.check in mutant.checks, mutant.bug
     assert run(found.seed, mutant.options).violations == [], "the seed passes without the bug"

@@ -483,7 +483,7 @@ def test_a_conversion_from_conflicts_none_is_accepted_although_the_full_search_g
     genuine = search._Search.verdict
 
     def verdict(self: search._Search) -> search.Verdict:
-        return genuine(self) if self._history[0].decided else search.Verdict(False, self._history[0])
+        return genuine(self) if self._history[0].uses_consensus else search.Verdict(False, self._history[0])
 
     monkeypatch.setattr(search._Search, "verdict", verdict)
     history = [operation(1, 1, "SADD", "key", "a"), operation(2, count, "SCARD", "key")]
@@ -492,7 +492,7 @@ def test_a_conversion_from_conflicts_none_is_accepted_although_the_full_search_g
 
 @pytest.mark.parametrize(("written_ms", "now_ms", "stays"), [(5, 20, False), (5, 11, True), (10, 20, True)])
 def test_the_search_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms, now_ms, stays) -> None:
-    lifetime = facts.Expiry(facts.LONG_AGO, facts.Moment(10, 12), True, facts.COMMANDED, 0)
+    lifetime = facts.Expiry(facts.LONG_AGO, facts.Moment(10, 12), True, facts.FROM_COMMAND, 0)
     permanent = facts.Fact(2, "twin", facts.STRING, "", "text", "", facts.LONG_AGO)
     expiring = {
         facts.Fact(0, "key", facts.LIFETIME, "", lifetime, "", facts.LONG_AGO),

@@ -21,9 +21,16 @@ from quorate_testing.sim.base.fault_kinds import ALL_KINDS
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mutants.patches import Patches
-from quorate_testing.sim.mutants.registry import ALIASES, Mutant, hunted, mutants, named, planted
+from quorate_testing.sim.mutants.registry import ALIASES, Mutant, find_mutant, mutants, planted, searchable_mutants
 from quorate_testing.sim.run import run
-from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, SearchResult, hunt, median_seeds, search_ranges, seen_by
+from quorate_testing.sim.runner.mutant_search import (
+    SEEDS_MAX,
+    SearchResult,
+    median_seeds,
+    search_ranges,
+    search_seeds,
+    seen_by,
+)
 
 pytestmark = pytest.mark.sources
 
@@ -58,7 +65,7 @@ FOUND_AT = {
     "writes-go-by-the-w-before": 120_017,
 }
 """Seeds that shorten the longest searches. If a code change shifts the schedule, the search continues from there."""
-HUNTED_HERE = sorted(name for name, one in hunted().items() if one.options.workload != "mixed")
+HUNTED_HERE = sorted(name for name, one in searchable_mutants().items() if one.options.workload != "mixed")
 """`test_mixed` searches for the others."""
 
 
@@ -70,8 +77,8 @@ def _outcome(*checks: str) -> Outcome:
 @pytest.mark.timeout(900)  # A rare bug can take most of its seeds.
 @pytest.mark.parametrize("name", HUNTED_HERE)
 def test_a_planted_bug_is_found(name: str) -> None:
-    mutant, first = named(name), FOUND_AT.get(name, FIRST_SEED)
-    found = hunt(mutant, range(first, first + SEEDS_MAX))
+    mutant, first = find_mutant(name), FOUND_AT.get(name, FIRST_SEED)
+    found = search_seeds(mutant, range(first, first + SEEDS_MAX))
     assert found.caught_at is not None, f"no check of {mutant.checks} saw it within {SEEDS_MAX} seeds: {mutant.bug}"
     assert found.check in mutant.checks and found.options.mutant == name
     assert found.seed == first + found.caught_at - 1
@@ -80,12 +87,12 @@ def test_a_planted_bug_is_found(name: str) -> None:
 def test_every_bug_without_a_seed_search_is_caught_by_a_scenario() -> None:
     sources = [path.read_text() for path in Path(__file__).parents[1].rglob("test_*.py")]
     in_scenarios = {name for source in sources for name in re.findall(r'with caught\("([a-z-]+)"\)', source)}
-    assert mutants().keys() - hunted().keys() - in_scenarios == set()
+    assert mutants().keys() - searchable_mutants().keys() - in_scenarios == set()
 
 
 SET_UPS = {
     one.options: name
-    for name, one in hunted().items()
+    for name, one in searchable_mutants().items()
     if one.options.workload == "transactions" or one.options.register_clients
 }
 
@@ -97,7 +104,7 @@ def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions
 
 
 def test_released_names_of_removed_bugs_still_plant_one() -> None:
-    assert {alias: named(alias).name for alias in ALIASES} == ALIASES
+    assert {alias: find_mutant(alias).name for alias in ALIASES} == ALIASES
     assert not ALIASES.keys() & mutants().keys()
 
 
@@ -107,7 +114,9 @@ def test_every_mutant_is_described() -> None:
     for mutant in found.values():
         assert mutant.bug.endswith(".") and mutant.checks and set(mutant.options.faults) <= set(ALL_KINDS), mutant.name
         assert not mutant.options.mutant, "which mutant it is says its name"
-    assert len(hunted()) >= 45 and hunted().keys() == {name for name, one in found.items() if not one.unseen_because}
+    assert len(searchable_mutants()) >= 45 and searchable_mutants().keys() == {
+        name for name, one in found.items() if not one.unseen_because
+    }
 
 
 @pytest.mark.parametrize("name", sorted(mutants()))
@@ -121,7 +130,7 @@ def test_patched_code_is_restored_after_a_mutant(name: str) -> None:
 
     patches = Recording()
     try:
-        named(name).plant(patches)
+        find_mutant(name).plant(patches)
         assert recorded, "it plants something"
         assert any(vars(target).get(part) is not before for target, part, before in recorded)
     finally:
@@ -186,7 +195,7 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
 
 
 def test_only_the_checks_that_a_mutant_names_count() -> None:
-    mutant = named("fsync-is-skipped")
+    mutant = find_mutant("fsync-is-skipped")
     assert seen_by(mutant, _outcome("heal", Check.HASH_TREES)) is None
     found = seen_by(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
     assert found is not None and found.check == Check.LOST_WRITE
@@ -196,13 +205,13 @@ def test_only_the_checks_that_a_mutant_names_count() -> None:
 def test_a_bug_search_stops_after_its_seeds_and_reports_its_progress() -> None:
     told: list[int] = []
     harmless = Mutant("fsync-is-skipped", "None.", ("no such check",), SimOptions(seconds=1, faults=()), "", "", print)
-    found = hunt(harmless, range(5, 8), on_progress=told.append)
+    found = search_seeds(harmless, range(5, 8), on_progress=told.append)
     assert (found.caught_at, found.check, found.seed, told) == (None, "", 7, [1, 2, 3])
 
 
 @pytest.mark.slow
 def test_bug_searches_use_separate_seeds_and_their_median_includes_failed_searches() -> None:
-    mutant = named("replicas-acknowledge-and-store-nothing")
+    mutant = find_mutant("replicas-acknowledge-and-store-nothing")
     found = search_ranges(mutant, 2, seeds_max=5)
     assert [one.seed - (one.caught_at or 0) + 1 for one in found] == [1, 100_001]
 

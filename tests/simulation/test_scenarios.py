@@ -306,5 +306,5 @@ def test_a_node_may_leave_with_a_delivered_hint_that_its_failed_disk_cannot_remo
         story.passes(1)
     assert not leaver.node.view.is_member
     leaver.disk.fail_with(StorageError("EIO"), ["write"])
-    assert story.simulation.wait_until(lambda: leaver.gone, 60_000)
-    assert leaver.disk.keys[Space.HINTS] and story.simulation.found() == []
+    assert story.simulation.wait_until(lambda: leaver.is_removed, 60_000)
+    assert leaver.disk.keys[Space.HINTS] and story.simulation.all_violations() == []

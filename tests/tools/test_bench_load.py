@@ -14,7 +14,7 @@ from quorate.base.errors import OutcomeUnknown, Unavailable
 from quorate_testing.bench.arrivals import TICK_S, closed_loop, open_loop
 from quorate_testing.bench.checked import CheckedBench
 from quorate_testing.bench.load import Bench, Load
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 from tests.tools.bench_fakes import FakeBucket, Got
 
 pytestmark = pytest.mark.usefixtures("counted_load")
@@ -64,14 +64,14 @@ def test_failures_are_counted_by_kind() -> None:
 
 
 def test_a_closed_loop_ends_when_its_time_is_over() -> None:
-    recorded = Recorded("get")
+    recorded = PhaseRecorder("get")
     asyncio.run(closed_loop(lambda: ("get", lambda: asyncio.sleep(0)), 2, 0.02, recorded, never))
     assert recorded.seconds >= 0.02
 
 
 def test_an_open_loop_starts_on_schedule_and_measures_from_the_scheduled_time() -> None:
     """One operation blocks the loop; those that were due in the meantime include the wait in their latency."""
-    recorded = Recorded("get", 10.0)
+    recorded = PhaseRecorder("get", 10.0)
     started = 0
 
     async def operation() -> None:
@@ -109,7 +109,7 @@ def test_an_open_loop_does_not_spin_between_arrivals() -> None:
         pass
 
     async def load() -> None:
-        await open_loop(lambda: ("get", operation), 9_000, 0.05, Recorded("get"), never)
+        await open_loop(lambda: ("get", operation), 9_000, 0.05, PhaseRecorder("get"), never)
 
     with asyncio.Runner(loop_factory=Listening) as runner:
         runner.run(load())
@@ -119,7 +119,7 @@ def test_an_open_loop_does_not_spin_between_arrivals() -> None:
 
 def test_arrivals_beyond_the_limit_fail_and_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate_testing.bench.arrivals.IN_FLIGHT_MAX", 10)
-    recorded = Recorded("put")
+    recorded = PhaseRecorder("put")
     release = asyncio.Event()
     calls = 0
 

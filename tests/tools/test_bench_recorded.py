@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate_testing.bench.recorded import Recorded, percentiles_ms
+from quorate_testing.bench.recorded import PhaseRecorder, percentiles_ms
 
 OUTCOMES = st.lists(
     st.tuples(
@@ -24,8 +24,8 @@ OUTCOMES = st.lists(
 )
 
 
-def recorded(outcomes: list[Any], process: int | None = None) -> Recorded:
-    found = Recorded("mixed", 1.0)
+def recorded(outcomes: list[Any], process: int | None = None) -> PhaseRecorder:
+    found = PhaseRecorder("mixed", 1.0)
     for by, kind, due_s, outcome in outcomes:
         if process not in (None, by):
             continue
@@ -57,7 +57,7 @@ def test_a_phase_is_over_when_the_last_process_is() -> None:
 
 
 def test_outcomes_are_counted_in_the_window_in_which_they_were_due() -> None:
-    found = Recorded("mixed", 2.0)
+    found = PhaseRecorder("mixed", 2.0)
     found.succeeded(0.5, "put", 3.0)  # It ended in the next window, and its user was waiting in this one.
     found.succeeded(1.9, "get", 0.001)
     found.failed(6.0, "put", "Unavailable")
@@ -85,7 +85,7 @@ def test_each_kind_of_operation_has_its_own_figures() -> None:
 @settings(max_examples=50, deadline=None)
 def test_percentiles_equal_those_of_the_sorted_list(seconds: list[float]) -> None:
     """Percentiles are accurate to a microsecond, or to a thousandth of their value."""
-    found = Recorded("get")
+    found = PhaseRecorder("get")
     for each in seconds:
         found.succeeded(0.0, "get", each)
     ordered = sorted(seconds)

@@ -136,9 +136,9 @@ class Story:
         return self._order(PLANS, plan, at_us, reply, moves)
 
     def _order(self, register: str, value: str, at_us: int, reply: Admin | Failure | None, moves: bool = True) -> Story:
-        number = self.log.invoked(register, value, at_us, by="at n1", moves=moves)
+        number = self.log.record_request(register, value, at_us, by="at n1", moves=moves)
         if reply is not None:
-            self.log.answered(number, reply, at_us + 10)
+            self.log.record_reply(number, reply, at_us + 10)
         return self
 
     def newest(self, *plans: tuple[str | None, int]) -> Story:
@@ -254,18 +254,18 @@ class TestMetadata:
     def test_each_command_has_a_unique_value_and_one_answer(self) -> None:
         log = OperatorLog({TTL: "0"})
         with pytest.raises(AssertionError, match="nobody asked for"):
-            log.invoked(TTL, "0", 5)
-        number = log.invoked(TTL, "1", 5)
-        log.answered(number, DONE, 7)
+            log.record_request(TTL, "0", 5)
+        number = log.record_request(TTL, "1", 5)
+        log.record_reply(number, DONE, 7)
         with pytest.raises(AssertionError, match="answered once"):
-            log.answered(number, DONE, 9)
+            log.record_reply(number, DONE, 9)
 
 
 def test_a_command_that_was_sent_twice_may_have_been_applied_by_either_attempt() -> None:
     """Both attempts succeed, because the second finds its change already made."""
     log = OperatorLog()
-    first = log.invoked(PLANS, "plan", 10, by="n1")
-    log.repeated(first)
-    log.answered(first, Failure("caller", "it is under way"), 30)
+    first = log.record_request(PLANS, "plan", 10, by="n1")
+    log.record_retry(first)
+    log.record_reply(first, Failure("caller", "it is under way"), 30)
     log.newest("plan", {}, 20)
     assert check_metadata(log, 100).violations == []

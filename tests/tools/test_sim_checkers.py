@@ -11,7 +11,7 @@ from quorate_testing.sim.base.history import History, ReadEntry, WriteEntry
 from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.checks.checkers import (
-    NOTHING,
+    EMPTY_RECORD,
     check_failed_never_appears,
     check_no_loss,
     check_no_resurrection,
@@ -42,7 +42,7 @@ class TestNoLoss:
 
     def test_a_value_that_vanished_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
-        assert checks(check_no_loss(writes, NOTHING, observer_of(FIRST), False)) == [Check.LOST_WRITE]
+        assert checks(check_no_loss(writes, EMPTY_RECORD, observer_of(FIRST), False)) == [Check.LOST_WRITE]
 
     def test_a_value_dropped_without_being_replaced_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2})]
@@ -95,7 +95,7 @@ class TestNoLoss:
         deleted = record({A: 1}, sibling(A, 1, b"", operation=8, delete=True))
         writes = [write(b"", acked={A: 1}, operation=8, delete=True)]
         assert check_no_loss(writes, deleted, observer_of(deleted), False) == []
-        assert checks(check_no_loss(writes, NOTHING, observer_of(deleted), False)) == [Check.LOST_WRITE]
+        assert checks(check_no_loss(writes, EMPTY_RECORD, observer_of(deleted), False)) == [Check.LOST_WRITE]
 
     def test_an_acknowledged_write_that_no_disk_ever_held_is_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]

@@ -79,7 +79,7 @@ def test_a_replay_command_reproduces_the_options(monkeypatch: pytest.MonkeyPatch
         seen.append((seed, options))
         return 0
 
-    monkeypatch.setattr(module, "tell", fake_tell)
+    monkeypatch.setattr(module, "print_transcript", fake_tell)
     skipped = ("f1", "f2", "f3", "m2")
     for options in (
         SimOptions(),

@@ -12,13 +12,13 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.batch import Difference
 from quorate_testing.sim.runner.coverage import (
-    EXPECTED,
+    EXPECTED_STATES,
     LONG_BATCH_RUNS,
     OPERATIONS_MIN,
     idle_reason,
-    injected,
+    injected_count,
     states_of,
-    unreached,
+    unreached_states,
 )
 from quorate_testing.sim.runner.summary import SEEDS_LISTED_MAX, Count, Summary, versions
 
@@ -74,7 +74,7 @@ def test_idle_nodes_are_expected_without_faults() -> None:
 
 
 def test_only_faults_that_happened_count_as_injected() -> None:
-    assert injected({"kill": 2, "kill withheld": 5, "heal": 1, "wipe": 1}) == 3
+    assert injected_count({"kill": 2, "kill withheld": 5, "heal": 1, "wipe": 1}) == 3
 
 
 def test_a_coverage_state_is_reached_by_any_of_its_counters() -> None:
@@ -84,12 +84,14 @@ def test_a_coverage_state_is_reached_by_any_of_its_counters() -> None:
 
 
 def test_a_long_batch_reports_which_states_it_missed() -> None:
-    every = {counters[0]: 1 for state, counters in EXPECTED.items() if state != "a hint goes to the other replicas"}
+    every = {
+        counters[0]: 1 for state, counters in EXPECTED_STATES.items() if state != "a hint goes to the other replicas"
+    }
     assert summary_of(*[outcome_of(reached=every)] * (LONG_BATCH_RUNS - 1)).unreached == []
     long = [outcome_of(reached=every)] * LONG_BATCH_RUNS
     assert summary_of(*long).unreached == ["a hint goes to the other replicas"]
     assert summary_of(*long, options=SimOptions(faults=KINDS[:3])).unreached == [], "not all can be expected"
-    assert unreached((), LONG_BATCH_RUNS, OPTIONS) == list(EXPECTED)
+    assert unreached_states((), LONG_BATCH_RUNS, OPTIONS) == list(EXPECTED_STATES)
 
 
 def test_the_summary_totals_match_its_runs() -> None:
@@ -133,4 +135,4 @@ def test_the_expected_counters_exist_in_a_real_run() -> None:
     reached: set[str] = set()
     for seed in range(6):
         reached |= set(states_of(run(seed, SimOptions(seconds=30))))
-    assert len(reached) > len(EXPECTED) // 2, sorted(set(EXPECTED) - reached)
+    assert len(reached) > len(EXPECTED_STATES) // 2, sorted(set(EXPECTED_STATES) - reached)

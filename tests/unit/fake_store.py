@@ -483,7 +483,7 @@ class FakeStore:
             reply(Failure("caller", str(error)))
             return
         self.data.buckets = table
-        reply(Admin(table.properties(bucket).becoming(self.bucket_properties(bucket, after=True))))
+        reply(Admin(table.properties(bucket).with_pending_change(self.bucket_properties(bucket, after=True))))
 
     def without_conflicts(self, *buckets: bytes) -> None:
         for bucket in buckets:

@@ -19,7 +19,7 @@ from quorate.metadata.contents import of_value
 from quorate.metadata.messages import Candidacy, CandidacyReply, StandingReply
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.messages import PeerMessage
-from quorate.node.admin.plans.driver import UNASKED
+from quorate.node.admin.plans.driver import UNSOLICITED
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_twin import differing, digests_in
 
@@ -41,7 +41,7 @@ class MembershipCluster(SmallCluster):
         self.refused: dict[str, str] = {}
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if self.in_haste or not isinstance(message, StandingReply) or message.id != UNASKED:
+        if self.in_haste or not isinstance(message, StandingReply) or message.id != UNSOLICITED:
             super().transmit(sender, target, message)
 
     # --- candidates ---

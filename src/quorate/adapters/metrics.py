@@ -67,7 +67,7 @@ class Series(msgspec.Struct, frozen=True):
     """Advice for the manual: which values indicate a problem, and what to do. Alerts have theirs in the runbook."""
 
 
-def _one(value: Callable[[Facts], float | None]) -> Read:
+def _single_sample(value: Callable[[Facts], float | None]) -> Read:
     def read(facts: Facts) -> Iterable[Sample]:
         found = value(facts)
         return () if found is None else (((), found),)
@@ -75,13 +75,15 @@ def _one(value: Callable[[Facts], float | None]) -> Read:
     return read
 
 
-def _counted(name: str, event: str, help_text: str, advice: str = "") -> Series:
+def _counter(name: str, event: str, help_text: str, advice: str = "") -> Series:
     """Declare a counter that exports the node's own count of `event`."""
-    return Series(name, "counter", help_text, _one(lambda facts: facts.report["counters"].get(event, 0)), (), advice)
+    return Series(
+        name, "counter", help_text, _single_sample(lambda facts: facts.report["counters"].get(event, 0)), (), advice
+    )
 
 
 def _gauge(name: str, help_text: str, value: Callable[[Facts], float | None], advice: str = "") -> Series:
-    return Series(name, "gauge", help_text, _one(value), (), advice)
+    return Series(name, "gauge", help_text, _single_sample(value), (), advice)
 
 
 def _reported(name: str, field: str, help_text: str, advice: str = "") -> Series:
@@ -159,58 +161,58 @@ SERIES: tuple[Series, ...] = (
               "Near `quorate_requests_in_flight_max`: the node is about to shed load."),
     _reported("quorate_requests_in_flight_max", "requests_in_flight_max",
               "The current limit of requests in flight, which adapts to latency."),
-    _counted("quorate_requests_shed_total", "requests_shed", "Requests refused because too many were in flight."),
+    _counter("quorate_requests_shed_total", "requests_shed", "Requests refused because too many were in flight."),
     _reported("quorate_clients_held_bytes", "clients_held_bytes",
               "Memory that requests and responses of clients take up. Connections with up to 32 KiB do not count.",
               "Near `quorate_clients_held_bytes_max`: clients send or read large values slowly, or too many at once."),
     _reported("quorate_clients_held_bytes_max", "clients_held_bytes_max", "Limit for all clients together."),
-    _counted("quorate_clients_closed_for_memory_total", "clients_closed_for_memory",
+    _counter("quorate_clients_closed_for_memory_total", "clients_closed_for_memory",
              "Connections closed because others needed their memory."),
-    _counted("quorate_strangers_dropped_total", "strangers_dropped",
+    _counter("quorate_strangers_dropped_total", "strangers_dropped",
              "Connections closed before they had authenticated, because there were too many.",
              "Growing: something opens connections and does not use them. Check who can reach the ports."),
-    _counted("quorate_published_messages_dropped_total", "published_messages_dropped",
+    _counter("quorate_published_messages_dropped_total", "published_messages_dropped",
              "Published messages that were not sent to another node, because it receives too slowly."),
-    _counted("quorate_subscribers_dropped_total", "subscribers_dropped",
+    _counter("quorate_subscribers_dropped_total", "subscribers_dropped",
              "Subscribers disconnected because they did not read their messages."),
-    _counted("quorate_forwards_total", "forwards", "Requests forwarded to a replica, because this node is not one.",
+    _counter("quorate_forwards_total", "forwards", "Requests forwarded to a replica, because this node is not one.",
              "Most requests: clients do not know the ring. Use a cluster client."),
-    _counted("quorate_reads_hedged_total", "reads_hedged", "Hedged reads: one more replica was asked early.",
+    _counter("quorate_reads_hedged_total", "reads_hedged", "Hedged reads: one more replica was asked early.",
              "Near 5% of the reads, the limit: one replica is slow. See `quorate_peer_latency_seconds`."),
-    _counted("quorate_reads_retried_total", "reads_retried", "Reads that asked another replica after a timeout."),
-    _counted("quorate_read_repairs_total", "read_repairs", "Outdated replicas that a read found and updated."),
-    _counted("quorate_writes_to_fallbacks_total", "writes_to_fallbacks",
+    _counter("quorate_reads_retried_total", "reads_retried", "Reads that asked another replica after a timeout."),
+    _counter("quorate_read_repairs_total", "read_repairs", "Outdated replicas that a read found and updated."),
+    _counter("quorate_writes_to_fallbacks_total", "writes_to_fallbacks",
              "Replicas that did not answer a write, so that a fallback took it."),
-    _counted("quorate_requests_begun_again_total", "requests_begun_again", "Requests restarted by a new ring."),
-    _counted("quorate_get_conflicts_total", "resp_get_conflict",
+    _counter("quorate_requests_begun_again_total", "requests_begun_again", "Requests restarted by a new ring."),
+    _counter("quorate_get_conflicts_total", "resp_get_conflict",
              "Redis GETs that found siblings and returned the newest.",
              "Growing: merge siblings with KV.GET, or set `conflicts=lww`."),
     # Metrics of the DynamoDB API.
-    _counted("quorate_dynamodb_requests_total", "dynamodb_requests",
+    _counter("quorate_dynamodb_requests_total", "dynamodb_requests",
              "Requests to DynamoDB's API that this node has answered."),
-    _counted("quorate_dynamodb_refusals_total", "dynamodb_refusals",
+    _counter("quorate_dynamodb_refusals_total", "dynamodb_refusals",
              "Of those, replies with a status of 4xx, including failed conditions."),
-    _counted("quorate_dynamodb_failures_total", "dynamodb_failures", "Of those, replies with a status of 5xx."),
-    _counted("quorate_dynamodb_expired_items_total", "dynamodb_expired_items",
+    _counter("quorate_dynamodb_failures_total", "dynamodb_failures", "Of those, replies with a status of 5xx."),
+    _counter("quorate_dynamodb_expired_items_total", "dynamodb_expired_items",
              "Items that this node has deleted because their time to live had passed."),
     # Metrics of transactions.
-    _counted("quorate_transaction_commits_total", "transaction_commits",
+    _counter("quorate_transaction_commits_total", "transaction_commits",
              "Transactions, scripts and commands on lists or on several keys that this node has completed."),
-    _counted("quorate_transactions_declined_total", "transactions_declined",
+    _counter("quorate_transactions_declined_total", "transactions_declined",
              "Transactions that a leader has declined to run, and that ran on the client's node instead."),
-    _counted("quorate_transaction_retries_total", "transaction_retries",
+    _counter("quorate_transaction_retries_total", "transaction_retries",
              "Attempts that were repeated, because another client wrote a key first or a node failed.",
              "Near the number of commits: many clients write the same keys."),
-    _counted("quorate_transaction_aborts_total", "transaction_aborts",
+    _counter("quorate_transaction_aborts_total", "transaction_aborts",
              "Transactions that failed, or did nothing because a watched key had changed."),
     _gauge("quorate_open_intents", "Keys on this node that an unfinished transaction holds.",
            lambda facts: facts.report.get("open_intents", 0),
            "Above 0 without load: a majority of some key's replicas is unreachable. See `quorate status`."),
     _gauge("quorate_groups_led", "Replica groups of `conflicts=none` keys that this node leads.",
            lambda facts: len(facts.report.get("groups", {}).get("leading", ()))),
-    _counted("quorate_group_takeovers_total", "group_takeovers", "Times that this node began to lead a replica group.",
+    _counter("quorate_group_takeovers_total", "group_takeovers", "Times that this node began to lead a replica group.",
              "Rising without restarts or changes of the ring: a node or link keeps failing."),
-    _counted("quorate_intents_recovered_total", "intents_recovered",
+    _counter("quorate_intents_recovered_total", "intents_recovered",
              "Intents of dead or stalled coordinators that this node has resolved in the background."),
     # Metrics of hinted handoff.
     Series(
@@ -221,10 +223,10 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_hints_bytes_max", "Limit for all hints together.",
            lambda facts: facts.report["hints"]["bytes_max"],
            "When the sum reaches it, new hints are refused, and anti-entropy repairs the replicas instead."),
-    _counted("quorate_hints_delivered_total", "hints_delivered", "Hints delivered to their replica."),
-    _counted("quorate_hints_redirected_total", "hints_redirected",
+    _counter("quorate_hints_delivered_total", "hints_delivered", "Hints delivered to their replica."),
+    _counter("quorate_hints_redirected_total", "hints_redirected",
              "Hints given to the other replicas because theirs was away for too long."),
-    _counted("quorate_hints_lost_total", "hints_lost", "Hints that could not be kept."),
+    _counter("quorate_hints_lost_total", "hints_lost", "Hints that could not be kept."),
     # Metrics of cross-region replication.
     Series(
         "quorate_region_lag_seconds", "gauge",
@@ -236,14 +238,14 @@ SERIES: tuple[Series, ...] = (
         _regions(lambda behind: behind["hints"]), ("region",),
     ),
     # Metrics of anti-entropy and other repairs.
-    _counted("quorate_anti_entropy_exchanges_total", "exchanges", "Exchanges that this node started."),
-    _counted("quorate_anti_entropy_exchanges_failed_total", "exchanges_given_up", "Exchanges that did not finish."),
-    _counted("quorate_anti_entropy_partitions_total", "partitions_compared", "Partitions compared."),
-    _counted("quorate_anti_entropy_partitions_differing_total", "partitions_differing", "Partitions that differed."),
-    _counted("quorate_anti_entropy_received_records_total", "records_received_in_repair", "Records received in repair.",
+    _counter("quorate_anti_entropy_exchanges_total", "exchanges", "Exchanges that this node started."),
+    _counter("quorate_anti_entropy_exchanges_failed_total", "exchanges_given_up", "Exchanges that did not finish."),
+    _counter("quorate_anti_entropy_partitions_total", "partitions_compared", "Partitions compared."),
+    _counter("quorate_anti_entropy_partitions_differing_total", "partitions_differing", "Partitions that differed."),
+    _counter("quorate_anti_entropy_received_records_total", "records_received_in_repair", "Records received in repair.",
              "Growing constantly: replicas keep diverging. Check clocks, disks and the log."),
-    _counted("quorate_anti_entropy_sent_records_total", "records_sent_in_repair", "Records sent in repair."),
-    _counted("quorate_anti_entropy_bytes_total", "exchange_bytes", "Payload of exchanges."),
+    _counter("quorate_anti_entropy_sent_records_total", "records_sent_in_repair", "Records sent in repair."),
+    _counter("quorate_anti_entropy_bytes_total", "exchange_bytes", "Payload of exchanges."),
     _gauge("quorate_anti_entropy_age_seconds",
            "Age of the least recent comparison of any partition; absent until all were compared.",
            lambda facts: facts.report["anti_entropy"]["all_compared_within_s"]),
@@ -257,16 +259,16 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_store_rebuilt_seconds",
            "When this process last rebuilt a damaged store, in seconds since 1970; absent if it never has.",
            lambda facts: facts.store_rebuilt_s),
-    _counted("quorate_collected_records_total", "records_collected", "Tombstones and expired records removed."),
+    _counter("quorate_collected_records_total", "records_collected", "Tombstones and expired records removed."),
     _gauge("quorate_removal_backlog_records",
            "Tombstones and expired records that should have been removed by now. A key counts on its first replica "
            "only.", lambda facts: facts.report.get("sweep", {}).get("backlog", 0)),
     _gauge("quorate_removal_waiting_records",
            "Tombstones and expired records that all members have confirmed once. They are removed three minutes later.",
            lambda facts: facts.report.get("sweep", {}).get("records_waiting", 0)),
-    _counted("quorate_collections_without_proof_total", "collections_without_proof",
+    _counter("quorate_collections_without_proof_total", "collections_without_proof",
              "Batches of tombstones that could not be removed because a member did not confirm."),
-    _counted("quorate_missed_collections_total", "collections_missed_here",
+    _counter("quorate_missed_collections_total", "collections_missed_here",
              "Partitions in which this store was older than its peers and had to be compared.",
              "Above 0: the node's disk was restored from a snapshot or a copy."),
     # Metrics of the ring and its members.
@@ -288,20 +290,20 @@ SERIES: tuple[Series, ...] = (
     _gauge("quorate_transfer_received_bytes", "Data received for the current change.",
            lambda facts: facts.report["transfer"].get("received_bytes", 0)),
     # Metrics of logins.
-    _counted("quorate_logins_total", "logins_accepted", "Connections that have logged in."),
-    _counted("quorate_logins_refused_total", "logins_refused", "Logins that were refused."),
-    _counted("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right."),
-    _counted("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
+    _counter("quorate_logins_total", "logins_accepted", "Connections that have logged in."),
+    _counter("quorate_logins_refused_total", "logins_refused", "Logins that were refused."),
+    _counter("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right."),
+    _counter("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
     # Metrics of the disk and the process.
     _reported("quorate_storage_bytes", "data_bytes", "Approximate size of the records on disk."),
     _gauge("quorate_disk_used_bytes", "Size of the store's tables and logs, including garbage.",
            lambda facts: facts.disk_bytes,
            "Far above `quorate_storage_bytes` for hours: run `quorate compact`."),
     Series("quorate_compactions_total", "counter", "Compactions of the whole store, automatic or requested.",
-           _one(lambda facts: facts.compactions)),
+           _single_sample(lambda facts: facts.compactions)),
     Series("quorate_loop_disk_wait_seconds_total", "counter", "Time for which reads of the disk held up all requests.",
-           _one(lambda facts: facts.report["disk_wait_s"])),
-    _counted("quorate_cold_reads_total", "cold_reads", "Reads that ran in threads, because the disk is slow."),
+           _single_sample(lambda facts: facts.report["disk_wait_s"])),
+    _counter("quorate_cold_reads_total", "cold_reads", "Reads that ran in threads, because the disk is slow."),
     _reported("quorate_disk_free_fraction", "disk_free_fraction", "Free share of the file system."),
     _gauge("quorate_disk_writable_fraction", "Share of the file system that can still fill before writes are refused.",
            lambda facts: facts.disk_writable_fraction),
@@ -322,14 +324,14 @@ SERIES: tuple[Series, ...] = (
            lambda facts: len(facts.report["connected_to"])),
     Series("quorate_loop_lag_seconds", "histogram", "Delay of the event loop, measured ten times a second.",
            lambda facts: [((), facts.loop_lag)]),
-    _counted("quorate_stalls_total", "own_stalls", "Times that this process was suspended for long enough to notice."),
+    _counter("quorate_stalls_total", "own_stalls", "Times that this process was suspended for long enough to notice."),
     _gauge("quorate_time_seconds", "The clock of the machine, in seconds since 1970.", lambda _: time.time()),
     _reported("quorate_uptime_seconds", "uptime_s", "Time since this process started."),
     # These metrics keep the names that the first release exported.
-    _counted("quorate_writes_stood_in_total", "writes_to_fallbacks",
+    _counter("quorate_writes_stood_in_total", "writes_to_fallbacks",
              "Earlier name of `quorate_writes_to_fallbacks_total`."),
     _gauge("quorate_trees_unready", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
-    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _one(lambda _: 0)),
+    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _single_sample(lambda _: 0)),
     # One labelled metric exports all of the node's counters.
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),

@@ -24,7 +24,7 @@ KINDS_MAX: Final = 256
 """How many kinds of events have their own repeat counter. Further kinds share one counter, except that denied requests
 get as many counters again, by user and address."""
 VALUE_LENGTH_MAX: Final = 256
-OTHERS: Final = "(others)"
+OTHER_USERS: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
 ACCEPTED: Final = "ok"
 OLD_PASSWORD: Final = "ok, with the old password"
@@ -44,7 +44,7 @@ class Audit:
         """The names of the cluster's users. `Logins` keeps them current."""
         self._scheduler = scheduler
         self._count = count
-        self._repeated: dict[_Kind, int] = {}
+        self._repeat_counts: dict[_Kind, int] = {}
         """For each kind of event that was logged recently, how often it has been repeated since."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
@@ -55,34 +55,34 @@ class Audit:
         """Log a login. `result` is "ok", or the reason for the refusal."""
         self._count("logins_accepted" if result in _GOOD else "logins_refused")
         is_known = user in ("", DEFAULT_USER) or user in self.users
-        self._note(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
+        self._log_or_count(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
 
     def denied(self, user: str, address: str, action: str) -> None:
         """Log a request that the user has no right to make."""
         self._count("requests_denied")
-        self._note(("denied", user, host_of(address), action))
+        self._log_or_count(("denied", user, host_of(address), action))
 
-    def _note(self, kind: _Kind) -> None:
-        if kind not in self._repeated and len(self._repeated) >= KINDS_MAX:
+    def _log_or_count(self, kind: _Kind) -> None:
+        if kind not in self._repeat_counts and len(self._repeat_counts) >= KINDS_MAX:
             event, user, host, _ = kind
-            kind = (event, user, host, OTHERS)
+            kind = (event, user, host, OTHER_USERS)
             # A user must not be able to hide its name and address by making many different requests.
-            if event != "denied" or (kind not in self._repeated and len(self._repeated) >= 2 * KINDS_MAX):
-                kind = (event, OTHERS, OTHERS, OTHERS)
-        if kind in self._repeated:
-            self._repeated[kind] += 1
+            if event != "denied" or (kind not in self._repeat_counts and len(self._repeat_counts) >= 2 * KINDS_MAX):
+                kind = (event, OTHER_USERS, OTHER_USERS, OTHER_USERS)
+        if kind in self._repeat_counts:
+            self._repeat_counts[kind] += 1
         else:
             self._write_kind(kind)
 
     def _write_kind(self, kind: _Kind, **more: str) -> None:
         event, user, address, what = kind
-        self._repeated[kind] = 0
+        self._repeat_counts[kind] = 0
         fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
         _write(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
-        self._scheduler.call_later(REPEATED_MS, lambda: self._sum_up(kind))
+        self._scheduler.call_later(REPEATED_MS, lambda: self._log_repeat_counts(kind))
 
-    def _sum_up(self, kind: _Kind) -> None:
-        if more := self._repeated.pop(kind):
+    def _log_repeat_counts(self, kind: _Kind) -> None:
+        if more := self._repeat_counts.pop(kind):
             self._write_kind(kind, more=str(more))
 
 
@@ -94,10 +94,10 @@ def host_of(address: str) -> str:
 def _write(level: int, event: str, **fields: str) -> None:
     """Write one line to the log. `fields` may contain untrusted text."""
     shown = {name: without_passwords(text[: 4 * VALUE_LENGTH_MAX])[:VALUE_LENGTH_MAX] for name, text in fields.items()}
-    text = " ".join(f"{name}={_quoted(value)}" for name, value in shown.items())
+    text = " ".join(f"{name}={_quote_if_needed(value)}" for name, value in shown.items())
     log.log(level, "%s %s", event, text, extra={"fields": {"event": event, **shown}})
 
 
-def _quoted(value: str) -> str:
+def _quote_if_needed(value: str) -> str:
     is_plain = value and value.isprintable() and value.isascii() and not set(value) & set(' "=\\')
     return value if is_plain else json.dumps(value)

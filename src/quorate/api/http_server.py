@@ -29,7 +29,7 @@ from quorate.api.http.parameters import Parameter, parse_query, unescape
 from quorate.api.http.problems import Problem
 from quorate.api.http.routes import ROUTES
 from quorate.api.http.routing import Route, Router
-from quorate.api.logins import NOBODY, Login, Outcome, Refusal
+from quorate.api.logins import ANONYMOUS, Login, Outcome, Refusal
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.ports import Clock, Scheduler
@@ -79,7 +79,7 @@ class HttpServer(ServerState, web.Server):
         self.tasks = Tasks(clock, scheduler)
         self.tasks.add("http-timeouts", self._sweep, self.timeouts.sweep_ms)
         if self._serves_data:
-            self.tasks.add("dynamodb-tables", self._keep_up_tables, self.timeouts.sweep_ms, self._tables_progress)
+            self.tasks.add("dynamodb-tables", self._run_table_upkeep, self.timeouts.sweep_ms, self._tables_progress)
         self.tasks.start()
 
     def __call__(self) -> HttpConnection:
@@ -178,7 +178,7 @@ class HttpServer(ServerState, web.Server):
         if request.method == "POST" and "X-Amz-Target" in headers and (endpoint := self.dynamodb()):
             # The dashboard cannot sign its requests, so it logs in as it does for every other route.
             is_from_page = "Origin" in headers and not headers.get("Authorization", "").startswith("AWS")
-            user = await self._let_in(connection, request) if is_from_page else None
+            user = await self._authenticate(connection, request) if is_from_page else None
             try:
                 return await endpoint.answer(connection, request, request_id, user)
             finally:
@@ -201,7 +201,7 @@ class HttpServer(ServerState, web.Server):
         if route.changes:
             refuse_ignored_fields(call)
         try:
-            response = await (self._act(route, call) if need is Need.ACTION else route.handler(call))
+            response = await (self._run_audited_action(route, call) if need is Need.ACTION else route.handler(call))
             if type(response) is web.Response and need in (Need.READ, Need.WRITE):
                 body = response.body
                 if isinstance(body, bytes) and len(body) > limits.HTTP_PIECE_BYTES:
@@ -210,7 +210,7 @@ class HttpServer(ServerState, web.Server):
         finally:
             connection.release()
 
-    async def _act(self, route: Route, call: Call) -> web.StreamResponse:
+    async def _run_audited_action(self, route: Route, call: Call) -> web.StreamResponse:
         """Run an operator's action, and log it with its result."""
         result = "unknown"
         try:
@@ -232,11 +232,11 @@ class HttpServer(ServerState, web.Server):
         try:
             found = self._router.find(request.method, path)
         except Problem:
-            await self._let_in(connection, request)
+            await self._authenticate(connection, request)
             raise
-        return *found, NOBODY if found[0].open else await self._let_in(connection, request)
+        return *found, ANONYMOUS if found[0].open else await self._authenticate(connection, request)
 
-    async def _let_in(self, connection: HttpConnection, request: web.BaseRequest) -> Login:
+    async def _authenticate(self, connection: HttpConnection, request: web.BaseRequest) -> Login:
         """Authenticate a request, or raise `Problem`. If the cluster has no password, the request's host name is
         checked instead."""
         self.check_certificate(connection)
@@ -263,7 +263,7 @@ class HttpServer(ServerState, web.Server):
     def _tables_progress(self) -> str:
         return "" if self._dynamodb is None else self._dynamodb.upkeep_progress()
 
-    async def _keep_up_tables(self) -> float:
+    async def _run_table_upkeep(self) -> float:
         """Run the background work on DynamoDB tables, which is needed even if no client uses this node for them."""
         if self._dynamodb is not None:
             await self._dynamodb.keep_up()

@@ -72,7 +72,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 Outcome = Login | Refusal
 DEFAULT: Final = Login(EVERYTHING)
-NOBODY: Final = Login(NOTHING)
+ANONYMOUS: Final = Login(NOTHING)
 WRONG: Final = Refusal("wrong password")
 
 
@@ -89,7 +89,7 @@ class _Entry(msgspec.Struct):
     replies: list[Callable[[Outcome], None]] = []
 
 
-def _at_once(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
+def _run_inline(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
     done(work())
 
 
@@ -98,7 +98,7 @@ class Logins:
     None."""
 
     def __init__(
-        self, clock: Clock, scheduler: Scheduler, password: str | None, audit: Audit, worker: Worker = _at_once
+        self, clock: Clock, scheduler: Scheduler, password: str | None, audit: Audit, worker: Worker = _run_inline
     ) -> None:
         self.audit = audit
         self.users: Mapping[str, User] = {}
@@ -114,9 +114,9 @@ class Logins:
         self._worker = worker
         self._accounts: dict[str, Account] = {}
         self._key = secrets.token_bytes(32)
-        self._right: dict[bytes, tuple[str, bytes]] = {}
+        self._verified_passwords: dict[bytes, tuple[str, bytes]] = {}
         """Maps the digest of valid credentials to their user and salt."""
-        self._seen: dict[tuple[str, bytes], bool] = {}
+        self._known_logins: dict[tuple[str, bytes], bool] = {}
         """The pairs of address and digest that have logged in before. They bypass the rate limit."""
         self._forgiven_ms: dict[str, float] = {}
         """For each address, the time at which all its failures will have expired."""
@@ -124,7 +124,7 @@ class Logins:
         """The callbacks of logins in progress, by address and digest. Identical logins count as one attempt."""
         self._queue: dict[bytes, _Entry] = {}
         """The credentials that wait to be hashed, by digest, oldest first."""
-        self._hashing: _Entry | None = None
+        self._entry_being_hashed: _Entry | None = None
         self._failures: dict[str, int] = {}
         """For each address, its failed logins since its last success, plus those in progress."""
 
@@ -161,11 +161,11 @@ class Logins:
     def check(self, user: bytes, password: bytes, address: str, reply: Callable[[Outcome], None]) -> None:
         """Check credentials from `address` (host:port). `reply` is called once, possibly before this returns."""
         digest = hashlib.blake2b(b"%d %b%b" % (len(user), user, password), key=self._key, digest_size=16).digest()
-        host = _site(host_of(address))
+        host = _address_group(host_of(address))
         name = user.decode(errors="backslashreplace")
         login = self._random(name, password)
-        if login is None and (host, digest) in self._seen:
-            login = self._remembered(digest)
+        if login is None and (host, digest) in self._known_logins:
+            login = self._cached_login(digest)
         if login is not None:
             reply(login)
             return
@@ -176,9 +176,9 @@ class Logins:
 
         def judged(outcome: Outcome) -> None:
             if outcome is not WRONG:
-                self._forgive(host)
+                self._clear_failures(host)
             if isinstance(outcome, Login):
-                _remember(self._seen, (host, digest), True)
+                _remember(self._known_logins, (host, digest), True)
                 self._failures.pop(host, None)
             for tell in self._waiting.pop((host, digest)):
                 if isinstance(outcome, Refusal):
@@ -189,18 +189,20 @@ class Logins:
         if delay_ms > WAIT_MAX_MS:
             judged(Refusal("too many wrong passwords from this address", int(WAIT_MAX_MS)))
         elif delay_ms > 0:
-            self._scheduler.call_later(delay_ms, lambda: self._judge(name, password, digest, host, judged))
+            self._scheduler.call_later(delay_ms, lambda: self._check_credentials(name, password, digest, host, judged))
         else:
-            self._judge(name, password, digest, host, judged)
+            self._check_credentials(name, password, digest, host, judged)
 
-    def _judge(self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]) -> None:
-        login = self._remembered(digest)
+    def _check_credentials(
+        self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]
+    ) -> None:
+        login = self._cached_login(digest)
         if login is not None:
             reply(login)
         elif name == DEFAULT_USER:
             right = self._password is None or hmac.compare_digest(password, self._password)
             if right:
-                _remember(self._right, digest, (name, b""))
+                _remember(self._verified_passwords, digest, (name, b""))
             reply(DEFAULT if right else WRONG)
         else:
             self._hash(name, password, digest, host, reply)
@@ -213,7 +215,7 @@ class Logins:
 
     def _hash(self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]) -> None:
         """Queue the credentials for a slow comparison with the passwords that people have chosen."""
-        failures, running = self._failures.get(host, 0), self._hashing
+        failures, running = self._failures.get(host, 0), self._entry_being_hashed
         entry = running if running is not None and running.digest == digest else self._queue.get(digest)
         if entry is None:
             late_ms = self._clock.monotonic_ms() + WAIT_MAX_MS
@@ -221,42 +223,42 @@ class Logins:
         entry.failures = min(entry.failures, failures)
         entry.replies.append(reply)
         if len(self._queue) >= HASHES_WAITING_MAX:
-            self._turn_away(max(reversed(self._queue.values()), key=attrgetter("failures")))
+            self._refuse_queued_login(max(reversed(self._queue.values()), key=attrgetter("failures")))
         self._hash_next()
 
     def _hash_next(self) -> None:
         """Hash the queued password whose address has failed least often, the oldest first."""
-        if self._hashing is not None:
+        if self._entry_being_hashed is not None:
             return
         now_ms = self._clock.monotonic_ms()
         for late in [entry for entry in self._queue.values() if entry.late_ms < now_ms]:
-            self._turn_away(late)
-        if not self._queue or self._hashing is not None:
+            self._refuse_queued_login(late)
+        if not self._queue or self._entry_being_hashed is not None:
             return
-        entry = self._hashing = min(self._queue.values(), key=attrgetter("failures"))
+        entry = self._entry_being_hashed = min(self._queue.values(), key=attrgetter("failures"))
         del self._queue[entry.digest]
         user = self.users.get(entry.name)
         hashes = [] if user is None else user.passwords
 
         def done(match: PasswordHash | None) -> None:
             if match is not None:
-                _remember(self._right, entry.digest, (entry.name, match.salt))
-            outcome = self._remembered(entry.digest) or WRONG
-            self._hashing = None
+                _remember(self._verified_passwords, entry.digest, (entry.name, match.salt))
+            outcome = self._cached_login(entry.digest) or WRONG
+            self._entry_being_hashed = None
             self._hash_next()
             for tell in entry.replies:
                 tell(outcome)
 
         self._worker(lambda: matching_slowly(entry.password, hashes), done)
 
-    def _turn_away(self, entry: _Entry) -> None:
+    def _refuse_queued_login(self, entry: _Entry) -> None:
         """Refuse a login that waits to be hashed."""
         if self._queue.pop(entry.digest, None) is not None:
             for tell in entry.replies:
                 tell(Refusal("too many clients are logging in at the same time", 1_000))
 
-    def _remembered(self, digest: bytes) -> Login | None:
-        found = self._right.get(digest)
+    def _cached_login(self, digest: bytes) -> Login | None:
+        found = self._verified_passwords.get(digest)
         if found is None:
             return None
         return DEFAULT if found[0] == DEFAULT_USER else self.login_with(*found)
@@ -271,14 +273,15 @@ class Logins:
     # The rate limit.
 
     def _delay_ms(self, host: str) -> float:
-        """Return how long a login from `host` must wait. The login counts as a failure until `_forgive` is called."""
+        """Return how long a login from `host` must wait. The login counts as a failure until `_clear_failures` is
+        called."""
         now_ms = self._clock.monotonic_ms()
         forgiven_ms = max(now_ms, self._forgiven_ms.pop(host, 0.0)) + FAILURE_MS
         _remember(self._forgiven_ms, host, forgiven_ms, ADDRESSES_MAX)
         _remember(self._failures, host, self._failures.pop(host, 0) + 1, ADDRESSES_MAX)
         return forgiven_ms - now_ms - FREE_FAILURES * FAILURE_MS
 
-    def _forgive(self, host: str) -> None:
+    def _clear_failures(self, host: str) -> None:
         if host in self._failures:
             self._failures[host] -= 1
         if host in self._forgiven_ms:
@@ -294,7 +297,7 @@ def _remember(table: dict[Any, Any], key: Any, value: Any, entries_max: int = RE
 
 
 @lru_cache(maxsize=1_024)
-def _site(host: str) -> str:
+def _address_group(host: str) -> str:
     """Return the address that the rate limit applies to: an IPv4 address, or an IPv6 prefix."""
     try:
         address = ipaddress.ip_address(host.strip("[]").partition("%")[0])

@@ -41,24 +41,24 @@ class ReadOnlyMode:
         if cause in self._reasons:
             return False
         self._reasons[cause] = reason
-        self._settle()
+        self._update_state()
         return True
 
-    def lift(self, cause: Cause) -> bool:
+    def remove_cause(self, cause: Cause) -> bool:
         """Remove a cause. Returns False if it did not apply."""
         if self._reasons.pop(cause, None) is None:
             return False
-        self._settle()
+        self._update_state()
         return True
 
-    def has(self, cause: Cause) -> bool:
+    def has_cause(self, cause: Cause) -> bool:
         return cause in self._reasons
 
     @property
     def lacks_space(self) -> bool:
-        return any(map(self.has, (Cause.DISK_FULL, Cause.RESERVE_USED, Cause.NEARLY_FULL)))
+        return any(map(self.has_cause, (Cause.DISK_FULL, Cause.RESERVE_USED, Cause.NEARLY_FULL)))
 
-    def _settle(self) -> None:
+    def _update_state(self) -> None:
         gravest = min(self._reasons, default=Cause.DISK_FULL)
         self.no_growth = self._reasons.get(gravest, "")
         self.reason = "" if gravest is Cause.NEARLY_FULL else self.no_growth

@@ -51,9 +51,9 @@ class _Run:
         self._waiting = False
         self._value = value
         if not self._running:
-            self.go_on()
+            self.run_until_wait()
 
-    def go_on(self) -> None:
+    def run_until_wait(self) -> None:
         self._running = True
         try:
             while not self._waiting:
@@ -72,7 +72,7 @@ class _Run:
 def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:
     """Start `coroutine`, and call `done(result)` when it ends. The coroutine must handle all expected failures itself:
     an exception would surface in whichever callback last resumed it."""
-    _Run(coroutine, done).go_on()
+    _Run(coroutine, done).run_until_wait()
 
 
 def finished(work: Generator[object, None, T]) -> T:

@@ -67,7 +67,7 @@ class Task:
 
     def start(self) -> None:
         if self._phase == "new":
-            self._rest(None)
+            self._schedule_next_step(None)
 
     def stop(self) -> None:
         self._phase = "stopped"
@@ -166,9 +166,9 @@ class Task:
         has_failed, self._has_new_error = self._has_new_error, False
         self._backoff_ms = min(2 * self._backoff_ms or TASK_RETRY_MIN_MS, TASK_RETRY_MAX_MS) if has_failed else 0
         if self._phase != "stopped":
-            self._rest(0 if has_failed and delay_ms is None else delay_ms)
+            self._schedule_next_step(0 if has_failed and delay_ms is None else delay_ms)
 
-    def _rest(self, delay_ms: float | None) -> None:
+    def _schedule_next_step(self, delay_ms: float | None) -> None:
         delay_ms = min(self._woken_ms if delay_ms is None else delay_ms, self._hurried_ms)
         self._phase, self._woken_ms, self._hurried_ms = "idle", inf, inf
         if delay_ms < inf:

@@ -173,7 +173,7 @@ def run(arguments: list[str]) -> int:
         report(error, as_json="--json" in arguments)
         return exit_code(error)
     except BrokenPipeError:
-        return _reader_went_away()
+        return _broken_pipe_exit_code()
     return result if isinstance(result, int) else 0
 
 
@@ -187,7 +187,7 @@ def report(error: QuorateError, as_json: bool) -> None:
         click.echo(printable(text), err=True)
 
 
-def _reader_went_away() -> int:
+def _broken_pipe_exit_code() -> int:
     """Return the exit code for a closed output pipe, silently: `quorate keys b | head` is not an error."""
     try:
         turn_stdout_to_nowhere()

@@ -15,7 +15,7 @@ from quorate.client.asynchronous_collections import Counter, Lifetime, Map, Set,
 from quorate.client.asynchronous_indexes import Changes, Index, ask_indexes, paged, set_feed
 from quorate.client.asynchronous_locks import Lock
 from quorate.client.asynchronous_transactions import Function, run_transaction
-from quorate.client.calls import Calls, document, patiently
+from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.calls.batches import read_all, write_all
 from quorate.client.options import SEEDS_DEFAULT, connection_options, traced
 from quorate.client.policy.pauses import CONTENDED_REQUEST_MS, UpdateTime
@@ -42,10 +42,10 @@ _POLLS_PER_STATUS = 20
 _RING_POLLS_MAX = 20
 _GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
 """These change only when the replicas have the data."""
-_UNSHOWN = {"regions": ALL_REGIONS, "placement": "spread"}
+_HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """The values of the properties that a node leaves out of its reply."""
 _RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
-_ALWAYS_OUTRUN = (
+_ALWAYS_CONFLICTED = (
     "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
     "more time with timeout_ms, or use a counter"
 )
@@ -122,7 +122,7 @@ class Client:
 
     async def ring(self) -> Ring:
         """Fetch the current ring, which shows the owner of each partition for reads."""
-        return commands.ring_of_reply(await patiently(self._calls, commands.ring_command(None)))[0]
+        return commands.ring_of_reply(await execute_cluster_wide(self._calls, commands.ring_command(None)))[0]
 
     async def where(self, bucket: str | bytes, key: Key) -> dict[str, Any]:
         """Return a key's slot, partition and preference list, and what each replica currently stores for it."""
@@ -224,7 +224,7 @@ class Bucket(Generic[Written, Read]):
         The requests are pipelined in batches, and `timeout_ms` applies to each batch. Raises the first error. The keys
         are not read at one instant: use a transaction for that.
         """
-        reads = {key: commands.get_command(self._name, key, r) for key in _listed(keys, "get")}
+        reads = {key: commands.get_command(self._name, key, r) for key in _check_key_list(keys, "get")}
         replies = await read_all(self._calls, list(reads.values()), self._name, timeout_ms)
         return {key: got_of_reply(reply, codec or self._codec, key) for key, reply in zip(reads, replies, strict=True)}
 
@@ -268,7 +268,7 @@ class Bucket(Generic[Written, Read]):
         seen = contexts or {}
         writes = {
             key: commands.delete_command(self._name, key, commands.operation_id(), seen.get(key), w, strict)
-            for key in _listed(keys, "delete")
+            for key in _check_key_list(keys, "delete")
         }
         return await self._write_many(writes, timeout_ms)
 
@@ -376,13 +376,13 @@ class Bucket(Generic[Written, Read]):
                     reply = await self._calls.execute(command, self._name, time.left_ms(monotonic() * 1000))
                     got = got_of_reply(reply, self._codec, key)
                 except Unavailable as error:
-                    if time.blames_crowd(monotonic() * 1000):
+                    if time.failed_from_contention(monotonic() * 1000):
                         continue
                     if merge is None or isinstance(error, Overloaded) or not await self._keeps_siblings():
                         raise
                     got = Got("", [])
                     time.restart(monotonic() * 1000)
-                time.waited(command.waited_ms)
+                time.extend_deadline(command.waited_ms)
                 value = change(merged_value(got, merge))
                 if value is None:
                     raise CallerError(_RETURNED_NONE)
@@ -392,10 +392,10 @@ class Bucket(Generic[Written, Read]):
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                     if not pause_ms:
-                        raise ConditionNotMet(_ALWAYS_OUTRUN, error.got) from None
+                        raise ConditionNotMet(_ALWAYS_CONFLICTED, error.got) from None
                     await self._calls.sleep(pause_ms / 1000)
                 except Unavailable:
-                    if not time.blames_crowd(monotonic() * 1000):
+                    if not time.failed_from_contention(monotonic() * 1000):
                         raise
 
     async def _keeps_siblings(self) -> bool:
@@ -419,7 +419,10 @@ class Bucket(Generic[Written, Read]):
                 )
                 await self._write(command, key, self._codec, timeout_ms)
         except OutcomeUnknown as error:
-            if not (time.blames_crowd(monotonic() * 1000) or (time.renews and await self._has_changed(key, context))):
+            if not (
+                time.failed_from_contention(monotonic() * 1000)
+                or (time.renews and await self._has_changed(key, context))
+            ):
                 raise
             await error.retry(max(timeout_ms, CONTENDED_REQUEST_MS))
 
@@ -450,7 +453,7 @@ class Bucket(Generic[Written, Read]):
         Only an empty cursor marks the last page: deleted keys can make any page short or empty.
         """
         command = commands.keys_command(self._name, prefix, commands.page_size(limit), cursor)
-        return commands.page_of_reply(await patiently(self._calls, command, self._name))
+        return commands.page_of_reply(await execute_cluster_wide(self._calls, command, self._name))
 
     def range(
         self, prefix: Key, start: Key = "", stop: Key = "", limit: int | None = None, reverse: bool = False
@@ -474,7 +477,7 @@ class Bucket(Generic[Written, Read]):
     ) -> tuple[list[tuple[str, Got[Read]]], str]:
         """Return one page of a `range`, and the cursor of the next page. An empty cursor marks the last page."""
         command = commands.range_command(self._name, prefix, start, stop, commands.page_size(limit), reverse, cursor)
-        return commands.range_of_reply(await patiently(self._calls, command, self._name), self._codec)
+        return commands.range_of_reply(await execute_cluster_wide(self._calls, command, self._name), self._codec)
 
     def index(self, name: str) -> Index:
         """Return the secondary index `name`. Call its `create` once, and then `query` it."""
@@ -555,7 +558,7 @@ class Bucket(Generic[Written, Read]):
                 break
             await self._calls.sleep(_CHANGE_POLL_S)
             found = name | await self.properties()
-            if found.get("becomes") != wanted and wanted.items() <= (_UNSHOWN | found).items():
+            if found.get("becomes") != wanted and wanted.items() <= (_HIDDEN_PROPERTIES | found).items():
                 await self._wait_for_other_nodes()
                 break
             if "becomes" not in found:
@@ -582,7 +585,7 @@ TypedBucket: TypeAlias = Bucket[Written, Written | None]
 """The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
 
 
-def _listed(keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
+def _check_key_list(keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
     if isinstance(keys, str | bytes):
         raise CallerError(f"{verb}_many takes a list of keys; for one key, use {verb}")
     return keys

@@ -79,7 +79,7 @@ class _Value:
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
         """Run INCRBY or HINCRBY, or its form for floats."""
-        if isinstance(_checked(amount), int):
+        if isinstance(_check_amount(amount), int):
             return await self._run(self._command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
         command = self._command(f"{verb}FLOAT", *field, _text(amount), expects=bytes, safety=Safety.ONCE)
         return await self._run(command, _number)
@@ -126,7 +126,7 @@ class Map(_Value):
     async def get(self, field: Key, default: Any = None) -> Any:
         """Return the value of `field`, or `default` if the map has no such field."""
         command = self._command("HGET", _member(field), expects=bytes, also=NoneType)
-        return await self._run(command, lambda reply: default if reply is None else _loaded(self._codec, reply))
+        return await self._run(command, lambda reply: default if reply is None else _decode_field(self._codec, reply))
 
     async def put(self, field: Key, value: Any) -> None:
         """Store a field's value."""
@@ -158,7 +158,9 @@ class Map(_Value):
 
     async def all(self) -> dict[str, Any]:
         """All fields with their values, in one read."""
-        return await self._run(self._command("HGETALL", expects=list), partial(_mapping, partial(_loaded, self._codec)))
+        return await self._run(
+            self._command("HGETALL", expects=list), partial(_pairs_to_dict, partial(_decode_field, self._codec))
+        )
 
     async def size(self) -> int:
         return await self._run(self._command("HLEN"), int)
@@ -256,7 +258,7 @@ class SortedSet(_Value):
 
     async def _scores(self, *arguments: bytes) -> dict[str, float]:
         command = self._command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
-        return await self._run(command, partial(_mapping, float))
+        return await self._run(command, partial(_pairs_to_dict, float))
 
 
 def _stored(codec: Codec | None, value: Any) -> bytes:
@@ -269,7 +271,7 @@ def _stored(codec: Codec | None, value: Any) -> bytes:
     return encode_value(value, None, None)[0]
 
 
-def _loaded(codec: Codec | None, data: bytes) -> Any:
+def _decode_field(codec: Codec | None, data: bytes) -> Any:
     if codec is not None:
         return codec.decode(data, "")
     text = key_text(data)
@@ -291,19 +293,19 @@ def _seconds_left(reply: int) -> int | None:
     return None if reply == -2 else 0 if reply == -1 else max(1, -(-reply // 1000))
 
 
-def _mapping(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[str, Any]:
+def _pairs_to_dict(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[str, Any]:
     """Convert a reply in which names and values alternate."""
     return {key_text(name): convert(value) for name, value in zip(reply[::2], reply[1::2], strict=True)}
 
 
-def _checked(amount: Number) -> Number:
+def _check_amount(amount: Number) -> Number:
     if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
         raise CallerError(f"give a number, not {amount!r}")
     return amount
 
 
 def _text(number: Number) -> bytes:
-    return repr(_checked(number)).encode()
+    return repr(_check_amount(number)).encode()
 
 
 def _number(reply: bytes) -> Number:

@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.base.errors import CallerError, PeerError, QuorateError
-from quorate.client.calls import Calls, document, patiently
+from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import entry_of, key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
@@ -45,7 +45,9 @@ class Index:
         Waits up to `wait` seconds until the existing keys are indexed, and returns the `status` at that time.
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
-        status = self._own(await self._ask("CREATE", self._name, self._name if field is None else field, type))
+        status = self._find_own_index(
+            await self._ask("CREATE", self._name, self._name if field is None else field, type)
+        )
         while status["state"] != "ready" and monotonic() < ends:
             await self._calls.sleep(_POLL_S)
             status = await self.status()
@@ -57,7 +59,7 @@ class Index:
 
     async def status(self) -> dict[str, Any]:
         """The index's name, field, type, state ("building" or "ready") and progress (0 to 1)."""
-        return self._own(await self._ask("LIST"))
+        return self._find_own_index(await self._ask("LIST"))
 
     def query(
         self,
@@ -94,7 +96,9 @@ class Index:
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
         for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
             arguments += [] if bound is None else [name, _text(bound)]
-        reply = await patiently(self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket)
+        reply = await execute_cluster_wide(
+            self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket
+        )
         self.incomplete = reply[2:3] == [1] or (self.incomplete and bool(cursor))
         try:
             after, entries, *_ = reply
@@ -105,7 +109,7 @@ class Index:
     async def _ask(self, action: str, *arguments: str) -> list[dict[str, Any]]:
         return await ask_indexes(self._calls, action, self._bucket, *arguments)
 
-    def _own(self, indexes: list[dict[str, Any]]) -> dict[str, Any]:
+    def _find_own_index(self, indexes: list[dict[str, Any]]) -> dict[str, Any]:
         for index in indexes:
             if index["name"] == self._name:
                 return index
@@ -170,7 +174,7 @@ class Changes:
         try:
             while True:
                 command = changes_command(self._bucket, self.cursor, self._partial)
-                reply = await patiently(self._calls, command, self._bucket)
+                reply = await execute_cluster_wide(self._calls, command, self._bucket)
                 changes, cursor, more = self._decoded(reply, repeats)
                 self.incomplete = reply[3:4] == [1]
                 for change in changes:

@@ -70,7 +70,7 @@ def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, I
 
 
 @cache
-def _evaluated(module: str, annotation: str) -> Any:
+def _evaluate_annotation(module: str, annotation: str) -> Any:
     """Evaluate an annotation once. `get_type_hints` would do so for each method, which slows the import."""
     return eval(annotation, vars(sys.modules[module])) or NoneType
 
@@ -78,7 +78,7 @@ def _evaluated(module: str, annotation: str) -> Any:
 def _detach(call: Any, module: str) -> None:
     """Make `call` look synchronous to tools that follow `__wrapped__`. `Mock(spec=…)` would return coroutines."""
     signature = inspect.signature(call)
-    hints = {name: _evaluated(module, text) for name, text in call.__wrapped__.__annotations__.items()}
+    hints = {name: _evaluate_annotation(module, text) for name, text in call.__wrapped__.__annotations__.items()}
     if get_origin(hints["return"]) is AsyncIterator:
         hints["return"] = GenericAlias(Iterator, get_args(hints["return"]))
     call.__signature__ = signature.replace(return_annotation=signature.return_annotation.removeprefix("Async"))

@@ -53,7 +53,7 @@ def migrated_ring(value: RingValue) -> RingValue:
         return value
     # All other fields keep their bytes: today's types may encode them differently.
     fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
-    changes = {"past": [], "raised_level": MIGRATING_LEVEL, "migration": {"untraced": _untraced(metadata)}}
+    changes = {"past": [], "raised_level": MIGRATING_LEVEL, "migration": {"untraced": _untraced_fields(metadata)}}
     migrated = replace(value, body=msgspec.msgpack.encode({**fields, **changes}))
     of_value(migrated)
     return migrated
@@ -114,7 +114,7 @@ def misread_buckets(value: RingValue) -> list[bytes]:
     ]
 
 
-def _untraced(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
+def _untraced_fields(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
     """The fields of `Traces` for all buckets that could have had transactions without leaving traces."""
     if metadata.level != UNTRACED_LEVEL:
         return {}, 0

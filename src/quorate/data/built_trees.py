@@ -37,7 +37,7 @@ T = TypeVar("T")
 _MEMBERS_PER_STEP: Final = 1_024
 _DIFFERENCES_PER_STEP: Final = 32
 _FOLLOWING_ROUNDS_MAX: Final = 8
-_GONE: Final = Failure("unavailable", "the client has disconnected")
+_CLIENT_DISCONNECTED: Final = Failure("unavailable", "the client has disconnected")
 
 
 def builder_of(session: Session) -> Builder | None:
@@ -79,25 +79,25 @@ class _Build:
         self._counter = max([self._counter, *[elements[-1].counter for elements in named.values()]])
         return named
 
-    def adding(self, members: Iterable[Change]) -> Iterator[None]:
+    def add_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
         """Add members that the tree does not have yet, in steps."""
         yield from self.edit.change({}, self._elements(members))
 
-    def adding_without_order(self, members: Iterable[Change]) -> Iterator[None]:
-        for _ in self.adding(members):
+    def add_unordered_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
+        for _ in self.add_in_steps(members):
             self.edit.backlog.clear()
             yield
 
-    def ordering(self, rows: list[Row]) -> Iterator[None]:
+    def order_in_steps(self, rows: list[Row]) -> Iterator[None]:
         self.edit.edit_order({row[0]: row for row in rows})
         yield
 
-    def replacing(self, names: list[bytes], members: Iterable[Change]) -> Iterator[None]:
+    def replace_in_steps(self, names: list[bytes], members: Iterable[Change]) -> Iterator[None]:
         """Remove `names` and add `members`, in steps."""
         before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
         yield from self.edit.change(before, self._elements(members))
 
-    async def do(self, work: Iterator[None]) -> None:
+    async def run_steps(self, work: Iterator[None]) -> None:
         """Run `work`. After each step, save the new pages and let other requests run."""
         try:
             for _ in work:
@@ -106,7 +106,7 @@ class _Build:
             raise Failed(Failure("unavailable", f"this node's disk failed: {error}")) from error
 
     async def complete(self) -> None:
-        await self.do(self.edit.settle())
+        await self.run_steps(self.edit.settle())
         await self._save(True)
 
     async def _save(self, is_complete: bool) -> None:
@@ -114,7 +114,7 @@ class _Build:
         if problem := await steps.Wait[str](partial(self._tree.save, self.edit.roots, is_complete)):
             raise Failed(Failure("unavailable", problem))
         if not self._session.connected:
-            raise Failed(_GONE)
+            raise Failed(_CLIENT_DISCONNECTED)
 
 
 async def _target(session: Session, key: Key) -> GetResult:
@@ -135,11 +135,11 @@ async def of_members(
     only that version of the key."""
     require(session.account, Need.WRITE, key[0])
     build = _Build(session, builder, key, read or await _target(session, key))
-    members = await slices.in_order(session, members)
+    members = await slices.sort_in_steps(session, members)
     members.reverse()
     while members:
         changes = [Change(ASSIGN, kind + name, value) for name, value in members[-_MEMBERS_PER_STEP:]]
-        await build.do(build.adding(changes))
+        await build.run_steps(build.add_in_steps(changes))
         del members[-_MEMBERS_PER_STEP:]
     await build.complete()
     return build.adoption(None if read is None else read.context.clock)
@@ -155,7 +155,7 @@ class Copy:
         self._pages = session.database.store.pages(*source)
         self._pages.selections = {}
         self._build: _Build | None = None
-        self._copied: PagedMembers | None = None
+        self._copied_version: PagedMembers | None = None
         """The version of the source that has been copied."""
         self._kind = b""
         self._roots: list[bytes] = []
@@ -181,13 +181,13 @@ class Copy:
         roots = own.roots or layout.roots_of(collection.elements)
         self._pages.made.update(own.made)
         self._pages.roots, self._roots = [*self._roots, *roots], roots
-        old = self._copied if self._kind == collection.elements[0].name else None
-        new, self._copied = PagedMembers(self._pages, collection), None
+        old = self._copied_version if self._kind == collection.elements[0].name else None
+        new, self._copied_version = PagedMembers(self._pages, collection), None
         await self._read(builder, lambda: new.shown)
         build = self._build
         count = await (self._all(build, builder, new) if old is None else self._differences(build, builder, old, new))
         await build.complete()
-        self._copied, self._kind = new, collection.elements[0].name
+        self._copied_version, self._kind = new, collection.elements[0].name
         return count
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
@@ -197,13 +197,13 @@ class Copy:
 
     async def elements(self, builder: Builder, begin: int, end: int) -> Elements:
         """Read the members from index `begin` to `end` of the copied version."""
-        assert self._copied is not None, "it was updated"
-        return await self._read(builder, partial(self._copied.slice, begin, end))
+        assert self._copied_version is not None, "it was updated"
+        return await self._read(builder, partial(self._copied_version.slice, begin, end))
 
     def step(self) -> int:
         """Return how many members to read at a time from the copied version."""
-        assert self._copied is not None, "it was updated"
-        return min(_MEMBERS_PER_STEP // 2, self._copied.chunk_members())
+        assert self._copied_version is not None, "it was updated"
+        return min(_MEMBERS_PER_STEP // 2, self._copied_version.chunk_members())
 
     async def _read(self, builder: Builder, reader: Callable[[], T]) -> T:
         """Run `reader`, and fetch the pages that it lacks. Fetched pages are kept only for this read."""
@@ -222,13 +222,13 @@ class Copy:
         build.clear()
         for begin in range(0, len(new), step):
             elements = await self._read(builder, partial(new.slice, begin, begin + step))
-            await build.do(build.adding_without_order(assignments(elements)))
+            await build.run_steps(build.add_unordered_in_steps(assignments(elements)))
 
         def by_score(begin: int) -> list[Row]:
             return list(tree.between(self._pages, new.shown.order, begin, begin + step))
 
         for begin in range(0, len(new) if new.kind == SORTED_SET else 0, step):
-            await build.do(build.ordering(await self._read(builder, partial(by_score, begin))))
+            await build.run_steps(build.order_in_steps(await self._read(builder, partial(by_score, begin))))
         return len(new)
 
     async def _differences(self, build: _Build, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
@@ -241,6 +241,6 @@ class Copy:
         while pairs := await self._read(builder, read):
             names = [row[0] for one, other in pairs if (row := one or other)]
             elements = tuple([element for _, row in pairs if row for element in layout.elements_in(row)])
-            await build.do(build.replacing(names, assignments(elements)))
+            await build.run_steps(build.replace_in_steps(names, assignments(elements)))
             count, after = count + len(names), names[-1]
         return count

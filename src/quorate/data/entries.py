@@ -95,7 +95,7 @@ async def contents(session: Session, key: Key, found: GetResult, view: View) -> 
         if kind == STREAM:
             total, rows = _entries(Stream(members, 0), view, count + 1)
         elif kind in (LIST, SORTED_SET):
-            ranked = sorted_sets.ranked(members) if kind == SORTED_SET else None
+            ranked = sorted_sets.as_sorted_set(members) if kind == SORTED_SET else None
             total, rows = len(members), _by_position(members, ranked, view, count + 1)
         else:
             begin = 0 if view.after is None else members.index(kind + view.after + b"\0")
@@ -105,7 +105,7 @@ async def contents(session: Session, key: Key, found: GetResult, view: View) -> 
         last = hits[-1] if len(hits) == view.limit else rows[:count][-1] if rows else None
         return Contents(total, hits, None if last is None or last is rows[-1] else last.cursor)
 
-    return await paged_reads.look(session, key, found, reader)
+    return await paged_reads.read_collection(session, key, found, reader)
 
 
 def _entries(stream: Stream, view: View, count: int) -> tuple[int, list[Row]]:
@@ -170,10 +170,12 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
 async def _put_if_unchanged(
     session: Session, key: Key, name: bytes, read: VersionVector, changes: tuple[Change, ...]
 ) -> bool:
-    return await _is_met(session.put(PutRequest(*key, changes=(only_if_unchanged(name, read), *changes))))
+    return await _try_conditional_write(
+        session.put(PutRequest(*key, changes=(only_if_unchanged(name, read), *changes)))
+    )
 
 
-async def _is_met(write: Operation[object]) -> bool:
+async def _try_conditional_write(write: Operation[object]) -> bool:
     """Run `write`, and return False if the coordinator finds that the condition in its first change fails."""
     try:
         await write
@@ -250,7 +252,7 @@ async def _change_if(session: Session, key: Key, exists: bool | None, change: Ch
         return True
     if exists:
         return (await elements.change(session, key, [replace(change, conditions=IF_KEY_PRESENT)]))[0] is not None
-    return await _is_met(elements.change(session, key, [ONLY_IF_ABSENT, change]))
+    return await _try_conditional_write(elements.change(session, key, [ONLY_IF_ABSENT, change]))
 
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:

@@ -20,8 +20,8 @@ from quorate.values.requests import PutRequest
 
 STRING: Final = b"$"
 DELETED: Final = b"del"
-EXPIRING: Final = b"expire"
-PERSISTED: Final = b"persist"
+EXPIRE_EVENT: Final = b"expire"
+PERSIST_EVENT: Final = b"persist"
 REMOVED: Final = b"-"
 """A put's *effects* are these five, and the prefix of a type whose elements it has written. `REMOVED` is followed by
 the prefix of a type."""
@@ -96,12 +96,14 @@ def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
         return []
     if not request.changes:
         has_ttl = request.ttl_ms > 0 or request.expiry_ms
-        return [DELETED] if request.delete else [STRING, EXPIRING] if has_ttl else [STRING]
+        return [DELETED] if request.delete else [STRING, EXPIRE_EVENT] if has_ttl else [STRING]
     effects: dict[bytes, None] = {}
     for change, outcome in zip(request.changes, result.outcomes, strict=False):
         action, kind = change.action, change.name[:1]
         if change.name == EXPIRY:
-            effects.update({EXPIRING if change.value else PERSISTED: None} if action != actions.KEEP_EXPIRY else {})
+            effects.update(
+                {EXPIRE_EVENT if change.value else PERSIST_EVENT: None} if action != actions.KEEP_EXPIRY else {}
+            )
         elif action in (actions.EXCHANGE, actions.PATCH) and change.value is not None:
             effects[STRING] = None
         elif action in (actions.CLEAR, actions.EXCHANGE):
@@ -119,7 +121,7 @@ def effects_of_expiry(request: ExpiryRequest, result: ExpiryResult, now_ms: int)
     values = result.siblings if result.collection is None else [result.collection]
     if not any(request.expiry_ms or value.expiry_ms for value in values):
         return []
-    return [PERSISTED if not request.expiry_ms else EXPIRING if request.expiry_ms > now_ms else DELETED]
+    return [PERSIST_EVENT if not request.expiry_ms else EXPIRE_EVENT if request.expiry_ms > now_ms else DELETED]
 
 
 def only_removes(effects: list[bytes]) -> bool:
@@ -170,9 +172,9 @@ def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
     if is_gone:
         names.append(DELETED)
     elif not written:
-        names += [one for one in (EXPIRING, PERSISTED) if one in effects and not removed]
-    elif EXPIRING in effects and names[0] == b"set" and b"KEEPTTL" not in map(bytes.upper, command[3:]):
-        names.append(EXPIRING)
+        names += [one for one in (EXPIRE_EVENT, PERSIST_EVENT) if one in effects and not removed]
+    elif EXPIRE_EVENT in effects and names[0] == b"set" and b"KEEPTTL" not in map(bytes.upper, command[3:]):
+        names.append(EXPIRE_EVENT)
     return [name for name in dict.fromkeys(names) if name]
 
 

@@ -43,7 +43,7 @@ class _FanOut:
         self._items = items
         self._operation = operation
         self._started = 0
-        self._starting = False
+        self._is_starting = False
         self.results: list[Any] = [None] * len(items)
         self.succeeded = 0
         self.errors: list[Exception] = []
@@ -51,9 +51,9 @@ class _FanOut:
     def start(self, done: Callable[[None], None]) -> None:
         """Start as many operations as the bound allows. This loops instead of recursing, since one may finish
         immediately."""
-        if self._starting:
+        if self._is_starting:
             return
-        self._starting = True
+        self._is_starting = True
         self._start_some(done)
 
     def _start_some(self, done: Callable[[None], None]) -> None:
@@ -64,7 +64,7 @@ class _FanOut:
                 return
             self._started += 1
             steps.run(self._run(self._started - 1), lambda _: self.start(done))
-        self._starting = False
+        self._is_starting = False
         if not self._in_flight():
             done(None)
 

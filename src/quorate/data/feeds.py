@@ -81,7 +81,7 @@ async def changes(
     found, count = await _read(session, bucket, keys, values, incomplete)
     if identity != _identity(node, bucket):
         raise CallerError(REPLACED)
-    end, more = feed_protocol.advanced(asked, lists, {key for key, _ in keys[:count]}, now_ms)
+    end, more = feed_protocol.advance_cursor(asked, lists, {key for key, _ in keys[:count]}, now_ms)
     if incomplete and cursor != NOW:
         end = replace(start, ahead=end.positions)
     return ChangesPage(found, feed_protocol.encode_cursor(end), more, read_ms, incomplete)

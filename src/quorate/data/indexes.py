@@ -27,7 +27,7 @@ from quorate.data.typed import typed_reads
 from quorate.dynamo.requests import GetResult
 from quorate.interface.index_queries import TERM_BYTES_MAX, EntriesPage, EntriesRequest, IndexRange
 from quorate.interface.store import KeysPage, Store
-from quorate.values.indexes.declarations import Index, named
+from quorate.values.indexes.declarations import Index, find_index
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
 OTHER_QUERY: Final = (
@@ -60,11 +60,11 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     require(session.account, Need.READ, bucket)
     if not node.serves:
         raise Failed(Failure("unavailable", "this node has not loaded the cluster's indexes yet; try again"))
-    index = named(node.indexes.declared(bucket), request.name)
+    index = find_index(node.indexes.declared(bucket), request.name)
     span = _span_of(index, request)
     tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
-        span = _resumed(span, request.cursor, tag)
+        span = _range_after_cursor(span, request.cursor, tag)
     walk = Walk(session, node, bucket, index, span, is_partial=request.partial)
     hits, rest = await _page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
@@ -118,7 +118,7 @@ def _bound(index: Index, text: bytes | None) -> bytes:
     return term
 
 
-def _resumed(span: IndexRange, cursor: str, tag: bytes) -> IndexRange:
+def _range_after_cursor(span: IndexRange, cursor: str, tag: bytes) -> IndexRange:
     try:
         raw = urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))
     except ValueError:
@@ -166,7 +166,7 @@ class Walk:
         self._index = index
         self._epoch = node.bucket_epoch(bucket)
         self._began_ms: float | None = None
-        self._listed = EntriesPage([], span)
+        self._unread_entries = EntriesPage([], span)
         """The entries of the latest listing whose keys have not been read yet."""
         self._found: set[bytes] = set()
         self._ahead: list[Hit] = []
@@ -187,11 +187,11 @@ class Walk:
         """
         span = self._request.span
         assert self.rest is not None, "the walk has not ended"
-        if not self._listed.entries:
+        if not self._unread_entries.entries:
             await self._list(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
         together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else FIRST_READS
         together = min(together, LISTED_READS_MAX, max(count, self._misses))
-        batch, unread = self._listed.entries[:together], self._listed.entries[together:]
+        batch, unread = self._unread_entries.entries[:together], self._unread_entries.entries[together:]
         keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
         hits = self._ahead + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
         if self._epoch != self._node.bucket_epoch(self._request.bucket):
@@ -200,8 +200,8 @@ class Walk:
                     "unavailable", "the bucket was deleted or replaced during the query. Start again without a cursor"
                 )
             )
-        self._listed = EntriesPage(unread, self._listed.rest)
-        self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._listed.rest
+        self._unread_entries = EntriesPage(unread, self._unread_entries.rest)
+        self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._unread_entries.rest
         self._ahead = [hit for hit in hits if rest is not None and rest.contains(hit.place)]
         covered = [hit for hit in hits if rest is None or not rest.contains(hit.place)]
         self._misses += max(0, len(batch) - len(covered))
@@ -217,14 +217,16 @@ class Walk:
         request = replace(self._request, span=span, limit=limit, age_ms=age_ms)
         listed: EntriesPage = await session.ask(self._node.indexes.entries, request)
         self.incomplete |= listed.incomplete
-        self._listed, self._request = listed, replace(self._request, limit=limit, members=listed.members)
+        self._unread_entries, self._request = listed, replace(self._request, limit=limit, members=listed.members)
 
     async def _read(self, key: bytes) -> list[Hit]:
         name = self._request.bucket, key
         if (result := await read_listed(self._session, name, self.incomplete)) is None:
             return []
         self._largest_bytes = max(self._largest_bytes, size_of(result), 1)
-        terms = await paged_reads.look(self._session, name, result, partial(shown_terms, self._index, result.siblings))
+        terms = await paged_reads.read_collection(
+            self._session, name, result, partial(shown_terms, self._index, result.siblings)
+        )
         hits = [Hit(term + key, key, result) for term in sorted(terms) if self._request.span.contains(term + key)]
         if hits:
             self._found.add(key)

@@ -27,7 +27,7 @@ class KeyLocks:
         self._queues: dict[Key, deque[_Waiter]] = {}
         """Key → the transactions that want it, in order. The first one holds the key."""
         self._ready: deque[_Waiter] = deque()
-        self._granting = False
+        self._is_granting = False
 
     def acquire(self, keys: Sequence[Key], granted: Callable[[None], None]) -> None:
         """Call `granted` when all `keys` are free, possibly immediately. The keys must be distinct."""
@@ -49,11 +49,11 @@ class KeyLocks:
             queue[0].lacking -= 1
             if not queue[0].lacking:
                 self._ready.append(queue[0])
-        if self._granting:  # Avoid recursion: a transaction may release its keys as soon as it gets them.
+        if self._is_granting:  # Avoid recursion: a transaction may release its keys as soon as it gets them.
             return
-        self._granting = True
+        self._is_granting = True
         try:
             while self._ready:
                 self._ready.popleft().granted(None)
         finally:
-            self._granting = False
+            self._is_granting = False

@@ -30,10 +30,10 @@ class LongSteps:
 
     @property
     def is_spent(self) -> bool:
-        """True if the steps reported with `note` have used up this iteration's time."""
+        """True if the steps reported with `record_duration` have used up this iteration's time."""
         return self._spent_ms > _SPENT_MS_MAX
 
-    def note(self, duration_ms: float) -> None:
+    def record_duration(self, duration_ms: float) -> None:
         """Report the duration of a step whose length was not known in advance, such as a script."""
         if duration_ms > _SHORT_MS:
             if not self._spent_ms:

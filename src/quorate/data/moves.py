@@ -37,9 +37,9 @@ T = TypeVar("T")
 
 _ASK_AGAIN_MS: Final = 100
 _NO_LOCK: Final = "a key's coordinator did not answer, and nothing was written; try again"
-_COPIED: Final = "the value was copied, but may still be in the old key; read both keys"
+_COPIED_NOT_REMOVED: Final = "the value was copied, but may still be in the old key; read both keys"
 _IN_BOTH: Final = "the value was copied, and is still in the old key too"
-_RACED: Final = Failure("unknown", "another client may have taken the same value")
+_TAKEN_CONCURRENTLY: Final = Failure("unknown", "another client may have taken the same value")
 _OVERTAKEN: Final = Failure("unknown", "another …STORE command or move may have written the key at the same time")
 
 
@@ -98,7 +98,7 @@ async def _with_locks(session: Session, source: Key, keys: list[Key], body: Call
     lasted = await _release(session, asked, token)
     if source not in lasted and session.has_written:
         session.progress = "the value was moved"
-        raise Failed(_RACED)
+        raise Failed(_TAKEN_CONCURRENTLY)
     return result
 
 
@@ -144,7 +144,7 @@ async def _secure_copy(session: Session, patience_ms: int = 0) -> None:
 
     It retries for `patience_ms`. Pages that have arrived stay, so each attempt gets further.
     """
-    session.progress = _COPIED
+    session.progress = _COPIED_NOT_REMOVED
     if session.moved is None:
         return
     copy, session.moved = session.moved[1], None
@@ -169,7 +169,7 @@ async def _remove(session: Session, source: Key, read: GetResult | Elements) -> 
         return
     if session.is_register(source) and not all(result.outcomes):
         # The source has changed, and its new value may have been computed from the one that was copied.
-        raise Failed(_RACED)
+        raise Failed(_TAKEN_CONCURRENTLY)
 
 
 async def remove_large(

@@ -69,7 +69,7 @@ def members_in(session: Session, key: Key, found: GetResult) -> Members:
     return members(session.store, key, found.collection)
 
 
-async def look(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
+async def read_collection(session: Session, key: Key, found: GetResult, reader: Callable[[Members], T]) -> T:
     """Apply `reader` to the collection in `found`, fetching pages as needed."""
     if found.collection is None or not found.collection.is_paged:
         return reader(members_in(session, key, found))
@@ -152,7 +152,7 @@ async def each_part(session: Session, found: Members, take: Callable[[Elements],
     session.hold(-size_bytes)
 
 
-async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
+async def load_all_members(session: Session, key: Key, found: GetResult) -> GetResult:
     """Return `found` with all members of its collection loaded. Other requests run during the read."""
     collection = found.collection
     if collection is None or not collection.is_paged:
@@ -164,9 +164,9 @@ async def whole(session: Session, key: Key, found: GetResult) -> GetResult:
 
 
 async def as_one_value(session: Session, key: Key, found: GetResult) -> GetResult:
-    """Load a collection like `whole`, but raise `CallerError` if it would not fit into one write."""
+    """Load a collection like `load_all_members`, but raise `CallerError` if it would not fit into one write."""
     if found.collection is not None and found.collection.is_paged:
         paged = paged_in(found.collection.elements[0])
         if paged.count > ELEMENTS_MAX or paged.size_bytes > ONE_VALUE_BYTES_MAX:
             raise TooLargeForOneValue(TOO_LARGE_FOR_ONE_VALUE)
-    return await whole(session, key, found)
+    return await load_all_members(session, key, found)

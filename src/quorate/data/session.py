@@ -244,7 +244,7 @@ class Session:
         request = self._with_options(request)
         self.hold(size)
         answer: PutResult | Failure
-        send = self._take if self.has_left is not _never and request.changes else self.store.put
+        send = self._send_pop if self.has_left is not _never and request.changes else self.store.put
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
@@ -312,7 +312,7 @@ class Session:
             if len(self._writes) >= events.WRITES_MAX:
                 self._announce()
 
-    def _take(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
+    def _send_pop(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
         if not self.is_register((request.bucket, request.key)):
             request, reply = self.store.attend(request, reply, self.has_left)

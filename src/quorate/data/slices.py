@@ -28,7 +28,7 @@ async def stepped(session: Session, work: Divided[T]) -> T:
         await session.pause()
 
 
-async def converted(
+async def convert_slices(
     session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_STEP
 ) -> list[U]:
     """Apply `convert` to each slice, and return the results. A long list is emptied as it goes, since freeing items is
@@ -45,11 +45,11 @@ async def converted(
 
 
 async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
-    """Apply `convert` to each slice like `converted`, and concatenate the results."""
+    """Apply `convert` to each slice like `convert_slices`, and concatenate the results."""
     if len(items) <= ITEMS_PER_STEP:
         return list(convert(items))
     found: list[U] = []
-    await converted(session, items, lambda part: found.extend(convert(part)))
+    await convert_slices(session, items, lambda part: found.extend(convert(part)))
     return found
 
 
@@ -63,7 +63,7 @@ async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_
     return found
 
 
-async def in_order(session: Session, items: list[Any]) -> list[Any]:
+async def sort_in_steps(session: Session, items: list[Any]) -> list[Any]:
     """Sort `items` in steps. A long list is emptied."""
-    runs = await converted(session, items, sorted)
+    runs = await convert_slices(session, items, sorted)
     return runs[0] if len(runs) == 1 else await collected(session, heapq.merge(*runs))

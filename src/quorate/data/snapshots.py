@@ -42,13 +42,13 @@ async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place
 
 async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
     entry = checked(await snapshot.entry(key[1]))
-    session = _reading(session, snapshot, entry)
+    session = _snapshot_session(session, snapshot, entry)
 
     def ahead(members: Members) -> Elements:
         begin = members.index(cursor)
         return members.slice(begin, min(len(members), begin + members.chunk_members()))
 
-    await paged_reads.look(session, key, entry.found, ahead)  # Prefetch many pages with one request.
+    await paged_reads.read_collection(session, key, entry.found, ahead)  # Prefetch many pages with one request.
     return await typed_parts.get(session, key, cursor)
 
 
@@ -56,7 +56,9 @@ async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: En
     found = entry.found
     if paged_reads.size_in_pages(found):
         try:
-            found = await typed_reads.as_typed_value(_reading(session, snapshot, entry), (bucket, entry.key), found)
+            found = await typed_reads.as_typed_value(
+                _snapshot_session(session, snapshot, entry), (bucket, entry.key), found
+            )
         except paged_reads.TooLargeForOneValue:
             return []
     return siblings_of(found)
@@ -79,7 +81,7 @@ class _OneKey:
         steps.run(self._snapshot.fetch_pages(missing), reply)
 
 
-def _reading(session: Session, snapshot: Snapshot, entry: Entry) -> Session:
+def _snapshot_session(session: Session, snapshot: Snapshot, entry: Entry) -> Session:
     session = session.fork()
     session.store = cast(KeyStore, _OneKey(snapshot, entry))
     return session

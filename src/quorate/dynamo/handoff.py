@@ -59,14 +59,14 @@ class Handoff:
         self._transfers = parts.load.transfers
         self._storage = parts.storage
         self._deliveries: dict[int, Delivery] = {}
-        self._served: set[int] = set()
+        self._served_replicas: set[int] = set()
         """The replicas that have been offered all their hints since they connected."""
         self._failed_at: dict[int, bytes] = {}
         """Replica → the stored key of the hint at which its last pass failed."""
         self._detour_ms: dict[int, float] = {}
         """Unreachable replica → when its hints are next redirected, on the monotonic clock."""
         self.on_served: Callable[[int], None] = lambda replica: None
-        """Called when a replica leaves `owes`. It abstains from reads until it learns that."""
+        """Called when a replica leaves `replicas_with_untried_hints`. It abstains from reads until it learns that."""
         self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._progress)
 
     def _wake_all(self) -> float:
@@ -82,12 +82,12 @@ class Handoff:
         """True while hints are being delivered to `replica`. Anti-entropy waits, to avoid sending the same records."""
         return replica in self._deliveries
 
-    def owes(self) -> list[int]:
+    def replicas_with_untried_hints(self) -> list[int]:
         """The replicas for which this node has hints that it has not tried to deliver since they last connected."""
-        return [replica for replica in self._storage.hints.by_replica if replica not in self._served]
+        return [replica for replica in self._storage.hints.by_replica if replica not in self._served_replicas]
 
     def on_disconnected(self, replica: int) -> None:
-        self._served.discard(replica)
+        self._served_replicas.discard(replica)
 
     def wake(self, replica: int) -> None:
         """Begin a pass if `replica` has hints, and is either reachable or due for redirection."""
@@ -99,7 +99,7 @@ class Handoff:
         if not redirected or self._detour_due(replica):
             after, now_ms = self._failed_at.pop(replica, b""), self._ports.clock.monotonic_ms()
             delivery = self._deliveries[replica] = Delivery(replica, redirected, after, now_ms)
-            self._pump(delivery)
+            self._continue_delivery(delivery)
 
     def _detour_due(self, replica: int) -> bool:
         """True if it is time to redirect the hints of an unreachable replica."""
@@ -111,7 +111,7 @@ class Handoff:
         self._detour_ms[replica] = now_ms + DETOUR_INTERVAL_MS
         return True
 
-    def _pump(self, delivery: Delivery) -> None:
+    def _continue_delivery(self, delivery: Delivery) -> None:
         """Continue a pass in a later iteration of the event loop, when clients have had their share of the time."""
         if not delivery.is_scheduled:
             delivery.is_scheduled = True
@@ -155,7 +155,7 @@ class Handoff:
         size_bytes = sum([len(stored) for _, stored in page])
         delivery.bytes_in_flight += size_bytes
         self._transfers.count_bytes(size_bytes)
-        self._pump(delivery)
+        self._continue_delivery(delivery)
         for stored_key, stored in page:
             delivery.after = stored_key
             self._hand_over(delivery, stored_key, stored)
@@ -242,13 +242,13 @@ class Handoff:
             delivery.failed = True
             self._failed_at[replica] = stored_key
         if delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
-            self._pump(delivery)
+            self._continue_delivery(delivery)
 
     def _finish(self, delivery: Delivery) -> None:
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)
         del self._deliveries[replica]
-        if offered_all and replica not in self._served:
-            self._served.add(replica)
+        if offered_all and replica not in self._served_replicas:
+            self._served_replicas.add(replica)
             self.on_served(replica)
         if delivery.delivered:
             more = "; more will follow" if delivery.failed else ""

@@ -100,7 +100,7 @@ def decode_cursor(text: str) -> Cursor:
     raise CallerError("the cursor is malformed; pass one that the feed has returned, unchanged")
 
 
-def advanced(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_ms: int) -> tuple[Cursor, bool]:
+def advance_cursor(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes], now_ms: int) -> tuple[Cursor, bool]:
     """Return the cursor after the reader has received the keys in `read`, and whether more entries are waiting."""
     positions, complete_ms, more = dict(cursor.positions), now_ms, False
     for member, listed in lists.items():

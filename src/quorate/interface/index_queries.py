@@ -64,7 +64,7 @@ class EntriesPage(msgspec.Struct, frozen=True):
     incomplete: bool = False
 
 
-def merged(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:
+def merge_entry_lists(lists: Sequence[tuple[Sequence[Entry], bytes]], span: IndexRange, limit: int) -> EntriesPage:
     """Merge the replicas' lists, up to the position that all of them have reached.
 
     Each item of `lists` is (entries, the last position examined). The position is empty if the list is complete.

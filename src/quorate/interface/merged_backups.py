@@ -4,7 +4,7 @@ A merge keeps any version that the other record's vector clock does not cover, a
 key that had `conflicts=none` in the backup or in the cluster, whatever its bucket has now:
 
 - The backup can hold a Paxos proposal that was never decided. No later write covers it, not even a delete.
-- Such a key drops old actors from its clock (`registers.shortened`), so their overwritten values look new.
+- Such a key drops old actors from its clock (`registers.prune_clock`), so their overwritten values look new.
 
 Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
 node decides this from the copies of all replicas, because any one may be behind.

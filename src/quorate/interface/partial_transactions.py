@@ -26,7 +26,7 @@ from quorate.dynamo.ring.transition import side_of
 from quorate.interface.store import Remedy
 from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.plans.losses import Extent, extents, listed
+from quorate.metadata.plans.losses import Extent, extents, format_bucket_names
 from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY, UNKNOWN_TRACES, Traces
 
 BUCKETS_NAMED_MAX: Final = 100
@@ -84,7 +84,7 @@ class LostDisks(NamedTuple):
                 # Every member has lost its disk, so a key survives only if some member copied it between two losses.
                 # That member has recorded the key's traces, so members that report unknown traces can be ignored.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
-            for name in _among(metadata, _lost_with(metadata, emptied), traces):
+            for name in _affected_among(metadata, _lost_with(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
                 if entry.live <= until:
                     found.add(name)
@@ -124,7 +124,7 @@ def _members(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
 def some_listed(names: Sequence[bytes]) -> str:
     """Format bucket names for a message, and abbreviate a long list."""
     more = len(names) - BUCKETS_NAMED_MAX
-    return listed(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    return format_bucket_names(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def moves_any(
@@ -155,7 +155,7 @@ def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[byte
     return extents(metadata, side_of(ring) if ring.transition is None else ring.transition.before, members)
 
 
-def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
+def apply_remedy(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
     """Return `begun`, the ring that starts a membership change, with the buckets that `remedy` names deleted.
 
     Raises `CallerError`.
@@ -165,13 +165,13 @@ def remedied(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
         return begun
     for name in names:
         if not begun.read_table().properties(name).serialised:
-            raise CallerError(f"{listed([name])} has no transactions. Leave it out of --delete-bucket")
+            raise CallerError(f"{format_bucket_names([name])} has no transactions. Leave it out of --delete-bucket")
     return replace(begun, used_bucket_epochs=begun.bucket_epochs.deleted(names, begun.ring.version))
 
 
 def remedy_warnings(remedy: Remedy) -> list[str]:
     names = remedy.bucket_names()
-    found = [f"all keys are deleted in {listed(names)}. Restore them from one backup"] if names else []
+    found = [f"all keys are deleted in {format_bucket_names(names)}. Restore them from one backup"] if names else []
     return found + ["transactions may remain half-applied"] * remedy.accept_partial_transactions
 
 
@@ -190,7 +190,7 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
     if silent:
         survey = survey._replace(traces=[UNKNOWN_TRACES])
     deleted = remedy.bucket_names()
-    names = [name for name in _affected(begun, survey) if name not in deleted]
+    names = [name for name in _affected_buckets(begun, survey) if name not in deleted]
     if not names:
         return []
     reasons = ["The lost members may have the only copy of some of their writes"]
@@ -203,7 +203,7 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
     return [_message(names, reasons)]
 
 
-def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
+def _affected_buckets(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
     """Return the buckets that the change could leave with half a transaction.
 
     `DEFAULTS` stands for all buckets that have no properties of their own.
@@ -212,10 +212,10 @@ def _affected(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)
     exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled])
-    return _among(before, exposed, _traces_by_name(before, survey.traces))
+    return _affected_among(before, exposed, _traces_by_name(before, survey.traces))
 
 
-def _among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
+def _affected_among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
     """Return the affected buckets, given each bucket's `traces`, if the buckets in `exposed` have lost writes."""
     table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):

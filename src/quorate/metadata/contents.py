@@ -210,7 +210,7 @@ def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
     return RingValue(ring.cluster_id, forced, ring.version, voters(ring), body)
 
 
-def following(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
+def encode_successor(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
     """Encode `metadata` as the successor of the ring `base`, with the digest of `base` appended to `past`."""
     past = [*of_value(base).past, base.id.digest][-PAST_MAX:]
     return to_value(replace(metadata, past=past), forced)
@@ -226,7 +226,7 @@ def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
     return near and older.id.digest not in past and bool(of_value(older).past)
 
 
-class Fate(Enum):
+class ProposalOutcome(Enum):
     """The outcome of a proposal, as far as the newest ring shows it."""
 
     OPEN = auto()
@@ -238,13 +238,13 @@ class Fate(Enum):
     UNKNOWN = auto()
 
 
-def fate_of(proposed: RingValue | None, newest: RingValue, metadata: ClusterMetadata) -> Fate:
+def proposal_outcome(proposed: RingValue | None, newest: RingValue, metadata: ClusterMetadata) -> ProposalOutcome:
     if proposed is None or newest.position < proposed.position:
-        return Fate.OPEN
+        return ProposalOutcome.OPEN
     if newest == proposed or proposed.id.digest in metadata.past:
-        return Fate.DECIDED
+        return ProposalOutcome.DECIDED
     replaced = newest.position == proposed.position or leaves_out(metadata.past, newest, proposed)
-    return Fate.PASSED_OVER if replaced else Fate.UNKNOWN
+    return ProposalOutcome.PASSED_OVER if replaced else ProposalOutcome.UNKNOWN
 
 
 def of_value(value: RingValue) -> ClusterMetadata:

@@ -26,10 +26,10 @@ from quorate.base.errors import PeerError, StorageError
 from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
-from quorate.dynamo.ring.local_ring import LocalRing, Versioned
+from quorate.dynamo.ring.local_ring import LocalRing, VersionedRequest
 from quorate.metadata.contents import leaves_out, of_value, without_newer_secrets
 from quorate.metadata.paxos.chain import RingChain, Verdict
-from quorate.metadata.paxos.ledger import Held, LedgerState, Memory, forgotten
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory, forgotten
 from quorate.metadata.paxos.protocol import Announcement, RingAsk, RingValue
 from quorate.metadata.plans.succession import hosts_of
 from quorate.metadata.view import NodeView
@@ -50,7 +50,9 @@ HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
 ASK_INTERVAL_MS: Final = 100.0
 """The minimum time between two requests to the same member for its ring."""
 
-NOT_TOLD: Final = "this node's store is new or was restored, and it is waiting for the other nodes; use one of them"
+AWAITING_RING: Final = (
+    "this node's store is new or was restored, and it is waiting for the other nodes; use one of them"
+)
 WIPED: Final = (
     "this node's store is empty, and no member with data has answered yet. Start another member, or restart this node"
     " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
@@ -60,7 +62,7 @@ WIPED: Final = (
 T = TypeVar("T")
 
 
-class _Parked(msgspec.Struct, gc=False):
+class _ParkedMessage(msgspec.Struct, gc=False):
     member: int
     message: Any
     age_ms: float
@@ -88,7 +90,7 @@ class CurrentRing(LocalRing):
         yet, so an empty store has lost nothing. `meets_others()` returns whether any other member is connected.
         """
         self._ports = ports
-        self._meets_others = meets_others
+        self._has_peers = meets_others
         self._on_failure = on_failure
         self.on_adopted: Callable[[], None] = lambda: None
         """Called after the node has switched to a newer ring."""
@@ -100,26 +102,26 @@ class CurrentRing(LocalRing):
         """Called with a decided ring that conflicts with the history of this node's ring (`node.admin.forks`)."""
         self.on_forgotten: list[Callable[[], None]] = []
         """Called when this node finds that it has lost the record of its Paxos votes."""
-        saved, is_suspected = self._opened(founding, newborn, new_cluster)
+        saved, is_suspected = self._open_ledger(founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
         self._founding = founding
-        self._present = saved.ring
+        self._current = saved.ring
         """The ring that `view` currently shows."""
         super().__init__(NodeView(ports.number, of_value(saved.ring)))
         self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """When (Unix ms) a bucket last changed from `conflicts=none` to another mode, or 0 if none has. The time is not
         stored, so a restart counts as such a change."""
         self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
-        if self.chain.memory is not Memory.LOST and not self.doubted:
+        if self.chain.memory is not Memory.LOST and not self.may_be_restored:
             self.view.start_serving()
         self.founded = False
         """True if this node started empty and no other voter had any earlier state, so the cluster seems to be new."""
-        self._parked: list[_Parked] = []
+        self._parked: list[_ParkedMessage] = []
         self._parked_bytes = 0
         self._waiting: list[tuple[int, Callable[[], None]]] = []
-        self._asked: dict[int, tuple[float, int]] = {}
+        self._asked_versions: dict[int, tuple[float, int]] = {}
         """For each member, when this node last asked for its ring, and for which version."""
-        self._told: dict[int, int] = {}
+        self._sent_versions: dict[int, int] = {}
         """For each member, the ring version last sent to it over the current connection."""
         self.failed = False
         """True after a write to the ledger failed. The node then neither votes nor adopts rings until it restarts."""
@@ -127,16 +129,16 @@ class CurrentRing(LocalRing):
     def start(self) -> None:
         """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
         if self.view.awaits_members:
-            self._ports.scheduler.call_later(HESITATION_MS, self._hesitate_no_more)
+            self._ports.scheduler.call_later(HESITATION_MS, self._stop_waiting_for_peers)
         if self._founding.position > self.chain.ring.position:
             self.learn(self._founding)
 
-    def _hesitate_no_more(self) -> None:
+    def _stop_waiting_for_peers(self) -> None:
         if self.view.awaits_members:
             log.info("no other host has connected; serving as a cluster of one host")
         self.view.awaits_members = False
-        if not self.doubted or self._meets_others():
-            self._go_by_newest()
+        if not self.may_be_restored or self._has_peers():
+            self._adopt_newest()
 
     @property
     def position(self) -> tuple[int, int]:
@@ -144,13 +146,13 @@ class CurrentRing(LocalRing):
 
     @property
     def why_not_serving(self) -> str:
-        return self.view.wrong_clock or (WIPED if self.chain.wiped else NOT_TOLD)
+        return self.view.wrong_clock or (WIPED if self.chain.wiped else AWAITING_RING)
 
     @property
-    def doubted(self) -> bool:
+    def may_be_restored(self) -> bool:
         """True while it is unknown whether this store was restored from a backup
         (`node.admin.peers.known_incarnations`)."""
-        return self.chain.doubted
+        return self.chain.may_be_restored
 
     def trust(self) -> None:
         """Record that the peers have confirmed that this store was not restored, so the node may vote again."""
@@ -170,7 +172,9 @@ class CurrentRing(LocalRing):
 
     # --- durability ---
 
-    def make_durable(self, held: Held[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None) -> None:
+    def make_durable(
+        self, held: HeldReply[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None
+    ) -> None:
         """Sync the ledger, switch to the newest durable ring, and then call `then` with the Paxos reply in `held`.
 
         The sync is skipped if the state behind the reply is durable already. Calls `failed` instead of `then` if this
@@ -179,7 +183,7 @@ class CurrentRing(LocalRing):
         if self.failed:
             failed()
             return
-        state = held.take()
+        state = held.state_to_sync()
         if state is None:
             then(held.saved())
             return
@@ -191,7 +195,7 @@ class CurrentRing(LocalRing):
                 failed()
                 return
             reply = held.saved()
-            self._go_by_newest()
+            self._adopt_newest()
             then(reply)
 
         try:
@@ -200,7 +204,7 @@ class CurrentRing(LocalRing):
         except StorageError as error:
             synced(error)
 
-    def _opened(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
+    def _open_ledger(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
         """Load or create the ledger. Also returns whether the store may have been restored from a backup."""
         saved, witness = self._load(), self._ports.engine.report.witness
         is_suspected = saved is not None and witness != Witness.AGREES
@@ -220,7 +224,7 @@ class CurrentRing(LocalRing):
     def _write(self, state: LedgerState) -> None:
         self._ports.engine.write([(Space.META, LEDGER_KEY, sealed(msgspec.msgpack.encode(state)))])
 
-    def _go_by_newest(self) -> None:
+    def _adopt_newest(self) -> None:
         ring = self.chain.confirmed
         view = self.view
         view.awaits_members = view.awaits_members and ring.version <= view.version
@@ -230,7 +234,7 @@ class CurrentRing(LocalRing):
             self.founded = self.chain.memory is Memory.FOUNDING
         if ring.version <= view.version:
             return
-        before, self._present = self._present, ring
+        before, self._current = self._current, ring
         metadata = of_value(ring)
         view.take_over(metadata)
         if view.left_none_version == view.version:
@@ -253,7 +257,7 @@ class CurrentRing(LocalRing):
         """Adopt `ring`, which a peer reports as decided, if it is newer. Raises `PeerError` if it is invalid."""
         if ring.position <= self.chain.ring.position:
             held = self.chain.learn(ring)
-            if held.take() is None and held.saved() is Verdict.FORKED:
+            if held.state_to_sync() is None and held.saved() is Verdict.FORKED:
                 self.on_fork(ring)
             return
         of_value(ring)
@@ -263,26 +267,26 @@ class CurrentRing(LocalRing):
         ring, position = self.chain.confirmed, (message.forced, message.version)
         forked = ring.position == position and message.digest not in (0, ring.id.digest)
         if ring.position > position or (forked and self.view.is_member and member in self.view.names):
-            self._told[member] = ring.version
+            self._sent_versions[member] = ring.version
             self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
         """Ask `member` for its ring, expecting version `wanted` (0: any newer one), unless it was asked just now."""
         now_ms = self._ports.clock.monotonic_ms()
-        asked_ms, asked_for = self._asked.get(member, (-ASK_INTERVAL_MS, 0))
+        asked_ms, asked_for = self._asked_versions.get(member, (-ASK_INTERVAL_MS, 0))
         if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
             return
-        self._asked[member] = (now_ms, wanted)
+        self._asked_versions[member] = (now_ms, wanted)
         ring = self.chain.ring.id
         self._ports.transport.send(member, RingAsk(*ring.position, ring.digest))
 
-    def tell(self, member: int) -> None:
+    def send_ring(self, member: int) -> None:
         """Send this node's ring to `member`, unless it has been sent on this connection."""
         ring = self.chain.confirmed
-        if self._told.get(member) == ring.version:
+        if self._sent_versions.get(member) == ring.version:
             return
         if self._ports.transport.send(member, Announcement(self.for_member(member, ring))):
-            self._told[member] = ring.version
+            self._sent_versions[member] = ring.version
 
     def for_member(self, member: int, ring: RingValue) -> RingValue:
         """Return the copy of `ring` to send to `member`. A former member's copy omits any newly added cluster secret.
@@ -293,18 +297,18 @@ class CurrentRing(LocalRing):
 
     def on_connected(self, member: int) -> None:
         """Ask a member that has just connected for its ring, without waiting for a round of gossip."""
-        self._told.pop(member, None)
-        self._asked.pop(member, None)
+        self._sent_versions.pop(member, None)
+        self._asked_versions.pop(member, None)
         self.on_connection(member)
         self.ask(member)
 
     # --- fencing ---
 
-    def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
+    def admits(self, member: int, message: VersionedRequest, age_ms: float) -> bool | None:
         """Handle a request with another ring version: reject an older one (False), or park a newer one (None)."""
         if message.ring_version < self.view.version:
             self._ports.count("requests_of_an_older_ring")
-            self.tell(member)
+            self.send_ring(member)
             return False
         self.ask(member, message.ring_version)
         now_ms = self._ports.clock.monotonic_ms()
@@ -317,7 +321,7 @@ class CurrentRing(LocalRing):
             return None
         self._ports.count("requests_parked")
         self._parked_bytes += size_bytes
-        self._parked.append(_Parked(member, message, age_ms, now_ms))
+        self._parked.append(_ParkedMessage(member, message, age_ms, now_ms))
         return None
 
     def when_newer(self, version: int, go_on: Callable[[], None]) -> None:

@@ -41,7 +41,7 @@ class ClusterSecret(msgspec.Struct, frozen=True):
 
     def derived(self, purpose: str) -> ClusterSecret:
         """Return a new pair, hashed from this pair and `purpose`. The original cannot be recovered from the result."""
-        return ClusterSecret(_derived(purpose, self.secret), _derived(purpose, self.membership_key))
+        return ClusterSecret(_derive_secret(purpose, self.secret), _derive_secret(purpose, self.membership_key))
 
 
 def id_of_key(key: str) -> str:
@@ -53,5 +53,5 @@ def newest(secrets: Sequence[ClusterSecret]) -> ClusterSecret | None:
     return secrets[-1] if secrets else None
 
 
-def _derived(*parts: str) -> str:
+def _derive_secret(*parts: str) -> str:
     return hashlib.sha256("\n".join(("quorate derived secret", *parts)).encode()).hexdigest()

@@ -91,7 +91,7 @@ def hash_random(password: bytes, salt: bytes) -> PasswordHash:
 
 
 def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    return _matching(password, [known for known in hashes if known.kind == "sha256"], hash_random)
+    return _matching_hash(password, [known for known in hashes if known.kind == "sha256"], hash_random)
 
 
 def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
@@ -100,10 +100,10 @@ def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> Password
     If there is no scrypt hash, a dummy is checked, so that the time taken does not reveal this.
     """
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
-    return _matching(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
+    return _matching_hash(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
 
 
-def _matching(
+def _matching_hash(
     password: bytes, hashes: Sequence[PasswordHash], make: Callable[[bytes, bytes], PasswordHash]
 ) -> PasswordHash | None:
     found = None
@@ -203,17 +203,17 @@ class Account:
 
     def reads(self, bucket: bytes) -> bool:
         found = self.readable.get(bucket)
-        return self._judge(bucket, self.readable, self._read) if found is None else found
+        return self._check_and_cache(bucket, self.readable, self._read) if found is None else found
 
     def writes(self, bucket: bytes) -> bool:
         found = self.writable.get(bucket)
-        return self._judge(bucket, self.writable, self._write) if found is None else found
+        return self._check_and_cache(bucket, self.writable, self._write) if found is None else found
 
     def rights(self, to_write: bool) -> list[bytes]:
         """Return the bucket names and prefixes that this user may write (if `to_write`) or read."""
         return [ANY.encode()] if self.everything else self._write if to_write else self._read
 
-    def _judge(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
+    def _check_and_cache(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
         if len(judged) >= BUCKETS_REMEMBERED_MAX:
             judged.clear()

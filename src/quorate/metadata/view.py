@@ -117,11 +117,11 @@ class NodeView(ClusterView):
         kept = set() if moves else {quorum.scheme for quorum in quorums if changes_nothing(quorum.scheme)}
         self._placements = {scheme: found for scheme, found in self._placements.items() if scheme in kept}
 
-    def _place(self, quorum: Quorum) -> list[Placement]:
+    def _build_placements(self, quorum: Quorum) -> list[Placement]:
         scheme, number = quorum.scheme, self._self_number
         if None not in pins_of(scheme):
-            return [place(self.joint.of(0, scheme), number, self.region_of)] * self.ring.partitions
-        return [place(self.joint.of(p, scheme), number, self.region_of) for p in range(self.ring.partitions)]
+            return [member_placement(self.joint.of(0, scheme), number, self.region_of)] * self.ring.partitions
+        return [member_placement(self.joint.of(p, scheme), number, self.region_of) for p in range(self.ring.partitions)]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:
         return quorum.before if self.joint.reads_before else quorum.after
@@ -202,7 +202,7 @@ def _begin_conversion(view: BucketView, quorum: Quorum) -> None:
     view.w = max(view.w_of_sides)
 
 
-def place(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -> Placement:
+def member_placement(joint: JointPlacement, self_number: int, regions: Mapping[int, str]) -> Placement:
     """Return the `Placement` that the member `self_number` uses for the partition described by `joint`.
 
     `regions` maps each member to its region, and is empty if there is only one.

@@ -32,7 +32,7 @@ def split_worker_name(name: str) -> tuple[str, int] | None:
     return host_name, int(digits)
 
 
-def called(everybody: Sequence[N], name: str) -> list[N]:
+def nodes_named(everybody: Sequence[N], name: str) -> list[N]:
     """Return the nodes that an operator means by `name`, or an empty list. The first rule that matches applies:
 
     1. The node with this name or id.

@@ -18,33 +18,33 @@ _LEVEL: Final = 1
 _BYTES_MIN: Final = 256
 _WORTH: Final = 0.9
 """A body is sent uncompressed unless it shrinks to this fraction of its size."""
-_PASSED_OVER: Final = 31
+_FRAMES_SKIPPED: Final = 31
 """After a body that compresses badly, skip compression for this many bodies, to save processor time."""
 
 
 class Compressor:
     """Compresses the bodies that one side of a connection sends."""
 
-    __slots__ = ("_passed_over",)
+    __slots__ = ("_frames_skipped",)
 
     def __init__(self) -> None:
-        self._passed_over = 0
+        self._frames_skipped = 0
 
     def shrink(self, body: bytes) -> bytes:
         """Return `body`, compressed if that saves enough."""
         if len(body) < _BYTES_MIN:
             return body
-        if self._passed_over:
-            self._passed_over -= 1
+        if self._frames_skipped:
+            self._frames_skipped -= 1
             return body
         small = zlib.compress(body, _LEVEL)
         if len(small) <= _WORTH * len(body):
             return small
-        self._passed_over = _PASSED_OVER
+        self._frames_skipped = _FRAMES_SKIPPED
         return body
 
 
-def expanded(body: Body) -> bytes:
+def decompress(body: Body) -> bytes:
     """Decompress `body`. Raises `PeerError` if it is invalid, or expands to more than a frame may hold."""
     stream = zlib.decompressobj()
     try:

@@ -52,7 +52,7 @@ class FrameReader:
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
-        self._held = bytearray()
+        self._partial_frame = bytearray()
         """The start of an incomplete frame."""
 
     def frames(self, chunk: bytes) -> Iterator[tuple[float, Body]]:
@@ -62,8 +62,8 @@ class FrameReader:
         Raises `PeerError` on an invalid frame, after which the reader must not be used.
         """
         data: bytes | bytearray = chunk
-        if self._held:
-            data = self._held
+        if self._partial_frame:
+            data = self._partial_frame
             data += chunk
         at, size = 0, len(data)
         while size - at >= HEADER_BYTES:
@@ -79,17 +79,17 @@ class FrameReader:
             body = at + HEADER_BYTES
             yield sent_ms, data[body:end] if length < _VIEW_BYTES_MIN else memoryview(data)[body:end]
             at = end
-        if at < size or self._held:
-            self._hold(data, at)
+        if at < size or self._partial_frame:
+            self._keep_partial(data, at)
 
-    def _hold(self, data: bytes | bytearray, at: int) -> None:
+    def _keep_partial(self, data: bytes | bytearray, at: int) -> None:
         """Buffer the incomplete frame that starts at `at`, and check its length if that has arrived."""
-        if data is not self._held:
-            self._held = bytearray(memoryview(data)[at:])
+        if data is not self._partial_frame:
+            self._partial_frame = bytearray(memoryview(data)[at:])
         elif at:
-            self._held = data[at:]
-        if len(self._held) >= _LENGTH_BYTES:
-            length = int.from_bytes(self._held[:_LENGTH_BYTES], "big")
+            self._partial_frame = data[at:]
+        if len(self._partial_frame) >= _LENGTH_BYTES:
+            length = int.from_bytes(self._partial_frame[:_LENGTH_BYTES], "big")
             if not _TIME_BYTES < length <= self.limit_bytes:
                 raise self._bad_length(length)
 

@@ -21,7 +21,7 @@ TICK_MS: Final = 10.0
 STALL_TICKS: Final = 15
 """If the timer skips more ticks than this, the node has stalled."""
 AGED_TICKS: Final = 2
-"""`RequestTable.aged` yields the operations that have been open for this many ticks. Most finish sooner."""
+"""`RequestTable.aged_operations` yields the operations that have been open for this many ticks. Most finish sooner."""
 BLOCK_MASK: Final = 127
 
 
@@ -146,7 +146,7 @@ class RequestTable:
         if failure is not None:
             raise failure
 
-    def aged(self) -> Iterator[Operation]:
+    def aged_operations(self) -> Iterator[Operation]:
         """Yield the operations open for `AGED_TICKS`, oldest first. The table must not change while iterating."""
         recent_ids = self._recent_ids
         if len(recent_ids) < AGED_TICKS:

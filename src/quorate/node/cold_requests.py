@@ -67,7 +67,7 @@ class ColdRequests(Component):
         self._place = node.place
         self._cold = cold = node.storage.cold_reads
         self._pages = node.storage.cold_pages
-        self._resumed: object = None
+        self._resumed_request: object = None
         """The request or message whose wait has just ended. It passes, although later ones wait in its lanes."""
         self._disconnections: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
@@ -85,16 +85,16 @@ class ColdRequests(Component):
 
     def parks(self, request: _Request, reply: Callable[[Any], None], serve: Callable[[Any, Any], None]) -> bool:
         """Return False if `request` can run now. Otherwise call `serve(request, reply)` later, or refuse it."""
-        if request is self._resumed:
-            self._resumed = None
+        if request is self._resumed_request:
+            self._resumed_request = None
             return False
         came_ms = self._ports.clock.monotonic_ms()
 
         def resume(may_run: bool) -> None:
             waited_ms = int(self._ports.clock.monotonic_ms() - came_ms)
             if may_run and not 0 < request.timeout_ms <= waited_ms:
-                self._resumed = _aged(request, waited_ms)
-                serve(self._resumed, reply)
+                self._resumed_request = _deduct_wait(request, waited_ms)
+                serve(self._resumed_request, reply)
             else:
                 reply((self._load.get_failed if type(request) is GetRequest else self._load.put_failed)(DISK_IS_BUSY))
 
@@ -124,8 +124,8 @@ class ColdRequests(Component):
     # --- Peers' messages ---
 
     def _parks_message(self, member: int, message: Any, age_ms: float) -> bool:
-        needs = None if message is self._resumed else self._needs_of_message(member, message)
-        self._resumed = None
+        needs = None if message is self._resumed_request else self._needs_of_message(member, message)
+        self._resumed_request = None
         if needs is None:
             return False
         sent_ms = self._ports.clock.monotonic_ms() - age_ms
@@ -142,7 +142,7 @@ class ColdRequests(Component):
         if not may_run:
             self._refuse(member, message)
             return
-        self._resumed = message
+        self._resumed_request = message
         try:
             self._peers.dispatch.deliver(member, message, self._ports.clock.monotonic_ms() - sent_ms)
         except PeerError as error:
@@ -179,7 +179,7 @@ class ColdRequests(Component):
         if kind is PagesOffer:
             return self._pages.stored(key, message.roots)
         if kind is PagesAsk:
-            return self._pages.stored(key, message.roots) + self._pages.asked(key, message.pages, message.ends)
+            return self._pages.stored(key, message.roots) + self._pages.requested_rows(key, message.pages, message.ends)
         if kind is DeduplicationAsk:
             return self._cold.cold([(Space.META, row) for one in message.operations for row in rows_of(key, one)])
         roots = self._pages.stored(key, roots_in(getattr(message, "body", b"")))
@@ -220,7 +220,7 @@ class ColdRequests(Component):
         return [(member, message.voters), *[key for key, _ in paged]], find
 
 
-def _aged(request: _Request, waited_ms: int) -> _Request:
+def _deduct_wait(request: _Request, waited_ms: int) -> _Request:
     """Deduct the wait from a request's own time limit, and add it to the age of a retry."""
     if isinstance(request, PutRequest) and request.age_ms >= 0:
         request = replace(request, age_ms=min(request.age_ms + waited_ms, 2 * AGE_MAX_MS))

@@ -39,7 +39,7 @@ from quorate.net.messages import PeerMessage
 from quorate.net.waits import run
 from quorate.node.admin.peers.known_incarnations import Incarnations
 from quorate.node.admin.peers.newcomers import Newcomers
-from quorate.node.admin.peers.publishing import Publishing
+from quorate.node.admin.peers.publishing import Publisher
 from quorate.node.admin.peers.stopping import OrderlyStop
 from quorate.node.admin.reports.bucket_census import BucketCensus
 from quorate.node.admin.reports.inspection import Inspection
@@ -77,7 +77,7 @@ from quorate.node.upkeep.page_collector import PageCollector
 from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.handoff import NodeHandoff
 from quorate.node.upkeep.repair.on_demand import Repair
-from quorate.node.upkeep.restore.restoring import Restoring
+from quorate.node.upkeep.restore.restoring import RestoreService
 from quorate.node.upkeep.scrub import Scrub
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
 from quorate.node.upkeep.tombstones.held_keys import HeldKeys
@@ -365,7 +365,9 @@ class Node:
         empty = self.storage.trees.empty() and not self.storage.hints.by_replica and not self.storage.tails.busy
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
         is_emptied = bool(self.storage.emptied.version)
-        return StoreState(empty, stamps, self.handoff.owes(), self.view.version, wall_ms, is_emptied)
+        return StoreState(
+            empty, stamps, self.handoff.replicas_with_untried_hints(), self.view.version, wall_ms, is_emptied
+        )
 
     def _on_peer_state(self, peer: int, state: StoreState) -> None:
         self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
@@ -389,7 +391,7 @@ class Node:
         self.transfers = ring_service.progress.transfers
         self.members = ring_service.progress.members
         self.set_bucket = ring_service.buckets.set
-        self.rotate_secret = ring_service.secrets.take
+        self.rotate_secret = ring_service.secrets.run_step
         self.feature_level, self.raise_feature_level = ring_service.levels.show, ring_service.levels.raise_level
         self.set_user, self.delete_user = ring_service.users.set, ring_service.users.delete
 
@@ -399,7 +401,7 @@ class Node:
         ring_service, introductions = self.ring_service, self.introductions
         self.missed = MissedCollections(self.coordinator, introductions)
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
-        bootstrap.introduce, storage.emptied.on_dropped = introductions.begin, introductions.again
+        bootstrap.introduce, storage.emptied.on_dropped = introductions.begin, introductions.reintroduce
         self.handoff = NodeHandoff(self.coordinator)
         self.handoff.on_served = introductions.begin
         self.health = Health(self.ports, self.peers, self.load, self.handoff.wake)
@@ -408,9 +410,9 @@ class Node:
         )
         ring_service.plan_driver.undrained = self.groups.undrained
         self._repair = Repair(self.coordinator, self.anti_entropy)
-        restoring = Restoring(self.coordinator)
-        self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.take, restoring.hold
-        self.collector = TombstoneCollector(self.coordinator, ring_service.has_guests)
+        restoring = RestoreService(self.coordinator)
+        self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.restore_records, restoring.hold
+        self.collector = TombstoneCollector(self.coordinator, ring_service.has_former_members)
         self.incarnations.on_restarted = self.collector.forget_proofs
         self.strays = Strays(self.coordinator)
         self.sweep = Sweep(self.coordinator, self.collector, self.strays)
@@ -422,7 +424,7 @@ class Node:
         self.ask = self.incarnations.ask
         ring_service.on_ring = [self.groups.on_ring, self.missed.on_ring, self.anti_entropy.on_ring]
         ring_service.on_ring += [self.scrub.on_ring, self.strays.wake]
-        self.held_keys = HeldKeys(self.coordinator, self.missed.meet)
+        self.held_keys = HeldKeys(self.coordinator, self.missed.merge_stamps)
         self.staleness = Staleness(self.coordinator).ask
         self.readiness = Readiness(self.coordinator, ring_service.gossip.facts_of, self.groups)
         self.inspection = Inspection(
@@ -467,7 +469,7 @@ class Node:
         self.count_keys = KeyCount(self.coordinator).count
         self.dropped_buckets = DroppedBuckets(self.coordinator, self.recovery, self.coordinator.lone_writes)
         self._vacant_buckets = VacantBuckets(
-            self.coordinator, self.ring_service.decisions, self.ring_service.has_guests
+            self.coordinator, self.ring_service.decisions, self.ring_service.has_former_members
         )
         self.ring_service.on_ring += [self.dropped_buckets.on_ring, self._vacant_buckets.on_ring]
 
@@ -501,7 +503,7 @@ class Node:
         stop = OrderlyStop(self.coordinator, self.introductions, has_moves)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
-        publishing = Publishing(self.coordinator)
+        publishing = Publisher(self.coordinator)
         self.publish, self.on_published = publishing.publish, publishing.receive
 
     def _serve_forwarded(

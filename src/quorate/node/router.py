@@ -74,10 +74,10 @@ class Router(NodeContext):
         self.live_buckets = LiveBuckets(self)
         self.lone_writes = LoneWrites(self)
         operations, admission = PlainOperations(self), Admission(self, self.live_buckets, self.lone_writes)
-        self._plain = PlainPath(operations, admission, self.leases.requeuer)
-        self._merging = MergingPath(operations, admission, self.leases)
+        self._plain_path = PlainPath(operations, admission, self.leases.requeuer)
+        self._merging_path = MergingPath(operations, admission, self.leases)
         self.group_path = GroupPath(operations, admission, self.leases.locks)
-        self.coordinator = self._plain
+        self.coordinator = self._plain_path
         self._cold_reads = storage.cold_reads
         self.cold_requests = ColdRequests(self)
 
@@ -96,7 +96,7 @@ class Router(NodeContext):
         if bucket.serialised:
             self.group_path.get(Get(bucket, request, reply, remaining_ms))
         else:
-            self._plain.get(Get(bucket, request, reply, remaining_ms))
+            self._plain_path.get(Get(bucket, request, reply, remaining_ms))
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
         """A put that is `caught_up` has waited already, for the disk and for other replicas."""
@@ -120,9 +120,9 @@ class Router(NodeContext):
         if bucket.serialised:
             self.group_path.put(Put(bucket, request, reply, remaining_ms))
         elif request.changes:
-            self._merging.put(Put(bucket, request, reply, remaining_ms))
+            self._merging_path.put(Put(bucket, request, reply, remaining_ms))
         else:
-            self._plain.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
+            self._plain_path.put(PlainPut(bucket, request, reply, remaining_ms, caught_up))
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
         return self.group_path.groups.pause.everywhere(members)
@@ -133,12 +133,12 @@ class Router(NodeContext):
         if self.view.has_bucket_epochs:
             request = replace(request, bucket=self.view.bucket_epochs.live(bucket_name(request.bucket)))
         bucket = self.view.bucket(request.bucket)
-        refusal = self._plain.refusal("w", bucket.w, bucket.n_max) or self.write_holds.refusal(request.bucket)
+        refusal = self._plain_path.refusal("w", bucket.w, bucket.n_max) or self.write_holds.refusal(request.bucket)
         if bucket.read_only:
             refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, None)
         if request.conditions and not bucket.serialised:
             refusal = refusal or Failure("caller", needs_serialised(request.bucket))
-        timeout_ms = self._plain.time_limit_ms(request.timeout_ms)
+        timeout_ms = self._plain_path.time_limit_ms(request.timeout_ms)
         if refusal is not None:
             reply(self.load.put_failed(refusal))
         elif bucket.serialised:
@@ -147,11 +147,13 @@ class Router(NodeContext):
             ExpiryOperation(self, self.leases.grantor, request, timeout_ms, reply).start()
 
     def new_get(self, bucket: BucketView, placement: Placement, key: bytes, r: int, timeout_ms: int) -> GetOperation:
-        return (self.group_path if bucket.serialised else self._plain).new_get(bucket, placement, key, r, timeout_ms)
+        return (self.group_path if bucket.serialised else self._plain_path).new_get(
+            bucket, placement, key, r, timeout_ms
+        )
 
     def _serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Serve a key's queued requests. Choose the path anew, as the bucket's `conflicts` may have changed since."""
         if self.view.bucket_of(key).serialised:
             self.group_path.serve_queued(key, requests, done)
         else:
-            self._merging.serve_queued(key, requests, done)
+            self._merging_path.serve_queued(key, requests, done)

@@ -45,7 +45,7 @@ class Arrivals:
         """Returns True while this node is still copying the key from other replicas. No clock is remembered then,
         because elements that are older than a put may arrive after it."""
 
-    def note(self, key: bytes, known: VersionVector, theirs: Record) -> None:
+    def record_arrival(self, key: bytes, known: VersionVector, theirs: Record) -> None:
         """Remember `known`, the key's clock before `theirs` is merged, for each put that is new in `theirs`."""
         for sibling in theirs.siblings:
             actor, counter = sibling.actor, sibling.counter

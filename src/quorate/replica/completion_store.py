@@ -93,7 +93,7 @@ class CompletionStore:
                 self.complete_since_ms = max(self.complete_since_ms, self._drop_oldest().since_ms)
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
-    def about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
+    def records_about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
         """The records of `key` since `since_ms` that may concern the elements `names`, or replace an earlier attempt's
         record."""
         found = []

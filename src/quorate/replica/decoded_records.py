@@ -28,19 +28,19 @@ Versions = tuple[Version, ...]
 
 class DecodedRecords:
     def __init__(self) -> None:
-        self._young: dict[bytes, Versions] = {}
-        self._old: dict[bytes, Versions] = {}
+        self._young_generation: dict[bytes, Versions] = {}
+        self._old_generation: dict[bytes, Versions] = {}
         self._bytes = 0
 
     def decode(self, key: bytes, body: bytes) -> Record:
         """Decode `body`, or return its cached record. Raises `msgspec.DecodeError` if it is malformed."""
-        if len(body) < LARGE_BYTES and key not in self._young:
+        if len(body) < LARGE_BYTES and key not in self._young_generation:
             return decode_record(body)
-        versions = self._young.get(key)
+        versions = self._young_generation.get(key)
         if versions is None:
-            versions = self._old.pop(key, ())
+            versions = self._old_generation.pop(key, ())
             if versions:
-                self._young[key] = versions
+                self._young_generation[key] = versions
         for version in versions:
             if version[0] == body:
                 return version[1]
@@ -52,24 +52,24 @@ class DecodedRecords:
         """Cache `record` as the decoded form of `body`, if it is large enough."""
         if not record.elements or (len(body) < LARGE_BYTES and not is_paged(record)):
             return
-        before = self._young.get(key)
+        before = self._young_generation.get(key)
         if before is None:
-            before = self._old.pop(key, ())
+            before = self._old_generation.pop(key, ())
         kept: Versions = ((body, record),)
         if before and len(before[-1][0]) + len(body) <= KEPT_BYTES_MAX:
             kept = (before[-1], kept[0])
-        self._young[key] = kept
+        self._young_generation[key] = kept
         for version in kept:
             self._bytes += len(version[0])
         for version in before:
             self._bytes -= len(version[0])
-        while self._bytes > KEPT_BYTES_MAX and len(self._young) + len(self._old) > 1:
+        while self._bytes > KEPT_BYTES_MAX and len(self._young_generation) + len(self._old_generation) > 1:
             self._drop_one(key)
 
     def _drop_one(self, spared: bytes) -> None:
-        if not self._old:
-            self._old, self._young = self._young, {}
-            self._young[spared] = self._old.pop(spared)
-        _, versions = self._old.popitem()
+        if not self._old_generation:
+            self._old_generation, self._young_generation = self._young_generation, {}
+            self._young_generation[spared] = self._old_generation.pop(spared)
+        _, versions = self._old_generation.popitem()
         for version in versions:
             self._bytes -= len(version[0])

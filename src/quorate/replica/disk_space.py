@@ -51,7 +51,7 @@ def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: fl
                 log.error("accepting %s: %s", "only deletes" if cause is Cause.NEARLY_FULL else "no writes", reason)
         elif (
             room.free_bytes > least_bytes + slack_bytes // 2
-            and read_only_mode.lift(cause)
+            and read_only_mode.remove_cause(cause)
             and not read_only_mode.no_growth
         ):
             log.info("the disk has enough free space again; accepting writes")
@@ -102,5 +102,5 @@ def _keep_share(read_only_mode: ReadOnlyMode, free: float, minimum: float) -> No
         reason = f"the disk is full: {free:.1%} free, and writes need {minimum:.1%}"
         if read_only_mode.enter(Cause.DISK_FULL, reason):
             log.error("not accepting writes: %s", reason)
-    elif free > minimum * 1.5 and read_only_mode.lift(Cause.DISK_FULL):
+    elif free > minimum * 1.5 and read_only_mode.remove_cause(Cause.DISK_FULL):
         log.info("the disk has enough free space again; accepting writes")

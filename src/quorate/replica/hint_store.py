@@ -11,7 +11,7 @@ from quorate.dynamo.versions.values import Values
 from quorate.dynamo.write_flags import FLAG_REGISTER
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.storage.commit_queue import CommitQueue
-from quorate.values.registers.registers import joined
+from quorate.values.registers.registers import merge_encoded
 
 
 class NodeHintStore(HintStore):
@@ -21,14 +21,14 @@ class NodeHintStore(HintStore):
         super().__init__(ports, commits, values)
         self._deduplication = deduplication
 
-    def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
+    def _merge_hints(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
         if not new.hint.flags & FLAG_REGISTER:
-            return super()._merged(key, old, new)
+            return super()._merge_hints(key, old, new)
         # Merge by Paxos ballot, which decides the newer copy of a conflicts=none key. A plain merge would drop the
         # ballots.
-        body = joined([old.hint.body, new.hint.body], partial(self._values.merged, key))
+        body = merge_encoded([old.hint.body, new.hint.body], partial(self._values.merged, key))
         return DecodedHint(Hint(new.hint.flags, new.hint.actor, body), new.record)
 
     def _on_accepted(self, key: bytes, old: DecodedHint | None, new: DecodedHint) -> None:
         if not new.hint.flags & FLAG_REGISTER:
-            self._deduplication.note(key, None if old is None else old.record, new.record, is_hint=True)
+            self._deduplication.record_replaced(key, None if old is None else old.record, new.record, is_hint=True)

@@ -83,7 +83,7 @@ def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
     )
 
 
-def thinned(spans: list[LoneSpan]) -> list[LoneSpan]:
+def limit_spans(spans: list[LoneSpan]) -> list[LoneSpan]:
     """If there are more than `SPANS_MAX` spans, join the two adjacent ones that cover the shortest time."""
     if len(spans) <= SPANS_MAX:
         return spans

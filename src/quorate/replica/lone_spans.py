@@ -14,7 +14,7 @@ import msgspec
 from quorate.base.node_ports import Ports
 from quorate.dynamo.store.storage import Storage
 from quorate.metadata.view import NodeView
-from quorate.replica.late_write_rules import SPAN_MS, LoneSpan, joined, thinned
+from quorate.replica.late_write_rules import SPAN_MS, LoneSpan, joined, limit_spans
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.documents import load_whole, sealed
 
@@ -33,19 +33,19 @@ class LoneSpans:
         self._storage = storage
         stored = load_whole(ports.engine, SPANS_KEY)
         self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[LoneSpan])
-        self._taken: list[LoneSpan] = []
+        self._spans_being_copied: list[LoneSpan] = []
         """The spans whose writes are being copied."""
         self._open_until_ms = float("-inf")
 
     @property
     def exist(self) -> bool:
-        return bool(self._spans or self._taken)
+        return bool(self._spans or self._spans_being_copied)
 
     def holds(self, key: bytes) -> bool:
         """True if this key's record and hints must stay: its bucket was replaced, and they may hold lone writes."""
         return self.exist and self._view.is_retired(key)
 
-    def note(self) -> None:
+    def record_write(self) -> None:
         """Call this before each lone write. It begins a new span unless one is open. Raises `Overloaded` if no new
         actor id is available."""
         now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
@@ -58,7 +58,7 @@ class LoneSpans:
         self._open_until_ms = ends_ms = now_ms + SPAN_MS
         time = self._storage.hybrid_clock.tick(wall_ms)
         span = LoneSpan(self._storage.first_actor, time, self._view.version, staged, ends_ms, wall_ms + SPAN_MS)
-        self._spans = thinned([*self._spans, span])
+        self._spans = limit_spans([*self._spans, span])
         self._save()
 
     def end_span(self) -> None:
@@ -70,16 +70,16 @@ class LoneSpans:
         self._storage.first_actor = 0
         self.end_span()
         # An earlier attempt to copy has failed. Join its last span with the new ones, so that the list stays short.
-        if self._taken and self._spans:
-            self._spans = [joined([self._taken.pop(), *self._spans])]
-        self._taken, self._spans = self._taken + self._spans, []
-        return self._taken
+        if self._spans_being_copied and self._spans:
+            self._spans = [joined([self._spans_being_copied.pop(), *self._spans])]
+        self._spans_being_copied, self._spans = self._spans_being_copied + self._spans, []
+        return self._spans_being_copied
 
     def forget_taken(self) -> None:
-        self._taken = []
+        self._spans_being_copied = []
         self._save()
 
     def _save(self) -> None:
-        spans = self._taken + self._spans
+        spans = self._spans_being_copied + self._spans
         self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
         self._storage.commits.wait(False, no_waiter, None)

@@ -19,7 +19,7 @@ from quorate.base.keyspace import key_hash
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
 from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import member_of, remembers, unobstructed, vouches
+from quorate.dynamo.versions.actor import member_of, remembers, reusable_actor, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
@@ -47,7 +47,7 @@ from quorate.values.elements.changes import EXCHANGE, PATCH, Change
 from quorate.values.elements.elements import has_names
 from quorate.values.elements.merge import before_each, unseen_elements
 from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
-from quorate.values.expiry.late_extensions import spared_strings, with_room
+from quorate.values.expiry.late_extensions import expired_strings_to_keep, with_room
 from quorate.values.expiry.strings import as_blind, resolve_expiry
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.conditional_writes import can_follow
@@ -112,7 +112,7 @@ class Redo:
         self.keeps = keeps
 
 
-def _result_beside_others(
+def _result_with_siblings(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
     """The result of a put that leaves other siblings or elements. Raises `CallerError` for too many siblings."""
@@ -125,7 +125,7 @@ def _is_one_value(record: Record) -> bool:
     return len(record.siblings) == 1 and not record.siblings[0].ended and not record.elements
 
 
-def _spares_strings(change: Change) -> bool:
+def _keeps_expired_strings(change: Change) -> bool:
     return change.action == PATCH or (change.action == EXCHANGE and bool(change.name))
 
 
@@ -248,12 +248,12 @@ class NodeVersions(NewVersions):
             if has_ended(record, operation):
                 return _ended_before(record, marker, request, name)
             if done is not None and (stands_alone(done, record) or not replaces_all):
-                return self._done_again(record, marker, done, request, name, replaces_all)
+                return self._repeat_result(record, marker, done, request, name, replaces_all)
         keeps_elements = None
         if seen is not None:
             if seen.unread and record is not None:
                 seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
-            seen = self._checked(record, without_unseen_rounds(record, seen), last_write_wins)
+            seen = self._with_read_puts(record, without_unseen_rounds(record, seen), last_write_wins)
             if last_write_wins and record is not None and record.elements:
                 keeps_elements = seen.clock
             if request.keeps_expiry and (kept := self._expiry_to_keep(record, seen)).origin:
@@ -302,7 +302,7 @@ class NodeVersions(NewVersions):
             return KeptExpiry()
         return expiry_to_keep(record, self._clock.wall_ms())
 
-    def _checked(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
+    def _with_read_puts(self, record: Record | None, seen: Context, last_write_wins: bool) -> Context:
         """Add the puts that the client has read to its context `seen`, so that later attempts at them are ignored.
         Raises `CallerError` if a put with this context could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
@@ -314,7 +314,7 @@ class NodeVersions(NewVersions):
                 raise CallerError(_NO_LOG)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
 
-    def _done_again(
+    def _repeat_result(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
     ) -> Coordinated:
         """Answer a retry whose value this replica already holds, as the sibling `done`.
@@ -325,8 +325,8 @@ class NodeVersions(NewVersions):
         operation = request.operation
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
         if request.repeated and operation not in done.ended:
-            named = replace(done, ended=latest_of((*self._timed(done.ended), operation)))
-            event, marker = self._gone_on(named, marker, context_of(record).time, record.clock)
+            named = replace(done, ended=latest_of((*self._with_time_entry(done.ended), operation)))
+            event, marker = self._renumber_event(named, marker, context_of(record).time, record.clock)
             record = sync(record, Record({done.actor: done.counter, event.actor: event.counter}, [event]))
             done = event
         if seen is None and not record.elements:
@@ -374,7 +374,7 @@ class NodeVersions(NewVersions):
         if kind == TOMBSTONE and expiry_ms and not replaces_all:
             time = min(context.time + 1, time)
         read = record if record is None or not unread else without_strings(record, unread)
-        context = replace(context, ended=self._timed(context.ended)) if repeated and operation else context
+        context = replace(context, ended=self._with_time_entry(context.ended)) if repeated and operation else context
         new = update(read, context, actor, time, value, request.content_type, kind, expiry_ms, operation, repeated)
         if rules is not HEALTHY:
             new = _without_old_retries(new, (actor, new.clock[actor]), now_ms, rules)
@@ -382,10 +382,10 @@ class NodeVersions(NewVersions):
             new = _with_elements(record, new, context, keeps_elements, since, unread, (actor, time, now_ms), rules)
         if len(new.siblings) == 1 and not new.elements:
             return PutResult(client_context(new, name), 1), encode_record(new), marker, previous_digest, replaces_all
-        result = _result_beside_others(record, new, actor, replaced, name, since)
+        result = _result_with_siblings(record, new, actor, replaced, name, since)
         return result, encode_record(new), marker, previous_digest, replaces_all
 
-    def _timed(self, ended: tuple[int, ...]) -> tuple[int, ...]:
+    def _with_time_entry(self, ended: tuple[int, ...]) -> tuple[int, ...]:
         """`ended` plus an entry with the current time. Later writes use it to decide when the ids of retries can be
         dropped (`values.versions.retention`)."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
@@ -421,7 +421,7 @@ class NodeVersions(NewVersions):
             if may_lose or not set(told.ended).issubset(event.ended) or resets:
                 event = replace(event, operation=own.operation, ended=latest_of(event.ended + told.ended))
                 after = max(event.time, told.time, context_of(here).time)
-                event, marker = self._gone_on(event, marker, after, here.clock)
+                event, marker = self._renumber_event(event, marker, after, here.clock)
                 seen = replace(seen, clock={**seen.clock, event.actor: event.counter}, time=event.time)
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
@@ -453,7 +453,7 @@ class NodeVersions(NewVersions):
         )
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
-    def _gone_on(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
+    def _renumber_event(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """Copy the sibling `event` with a new dot and a time later than `after`. Also returns the record's new marker.
 
         Each put reserves spare counters for its actor. The copy takes the next one if this node is sure that it is
@@ -492,13 +492,13 @@ class NodeVersions(NewVersions):
         minted = incremental.minted if incremental is not None and incremental.builds_on(record) else 0
         actor, marker = self.actor_of(record, marker, minted)
         now_ms = self._clock.wall_ms()
-        if record is not None and record.siblings and any(map(_spares_strings, changes)):
+        if record is not None and record.siblings and any(map(_keeps_expired_strings, changes)):
             # An expired string stays in the record here, so do not reuse its actor: a sibling must be its actor's
             # latest write.
-            spared = [one.actor for one in spared_strings(record, now_ms, rules)]
+            spared = [one.actor for one in expired_strings_to_keep(record, now_ms, rules)]
             if actor in spared:
                 seen = {other: counter for other, counter in record.clock.items() if other not in spared}
-                actor = unobstructed(marker, record, seen) or self._epochs.mint()
+                actor = reusable_actor(marker, record, seen) or self._epochs.mint()
         time = self.time_of_event(record, now_ms, early_time)
         return RecordWrite(paging[0], record, changes, (actor, time, now_ms), rules, paging[1], size_bytes), marker
 

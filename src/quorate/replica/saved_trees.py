@@ -101,7 +101,7 @@ class SavedTrees:
             if saved.leaves is not None and saved.shape_hash == shape_hash:
                 next_rows[partition] = saved.next_row
                 for scheme, leaves in saved.leaves.items():
-                    trees.forests[scheme].plant(partition, leaves)
+                    trees.forests[scheme].set_leaves(partition, leaves)
         self._replay(head.first_row, next_rows)
         return [partition for partition in range(trees.partitions) if partition not in next_rows]
 
@@ -139,7 +139,7 @@ class SavedTrees:
         for row, stored in self._engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX)):
             if row != HEAD_KEY and (leaves := opened(stored, row)):
                 scheme, partition = divmod(int.from_bytes(row[len(PREFIX) :], "big"), 1 << 16)
-                self._trees.forests[scheme].plant(partition, unpack(f"<{self._trees.leaf_count}Q", leaves))
+                self._trees.forests[scheme].set_leaves(partition, unpack(f"<{self._trees.leaf_count}Q", leaves))
                 count -= 1
         return None if count else missing
 

@@ -106,4 +106,4 @@ class NodeStorage(Storage):
                 old = self.records.previous(key)[0]
             except StorageError:
                 old = None
-            self.deduplication.note(key, old, new)
+            self.deduplication.record_replaced(key, old, new)

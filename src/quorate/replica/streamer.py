@@ -2,7 +2,7 @@
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
-1. Scan: `records`, `snapshot`, `named`, `hints` and `buckets` read the store in bounded chunks, for `async for`.
+1. Scan: `records`, `snapshot`, `read_keys`, `hints` and `buckets` read the store in bounded chunks, for `async for`.
 2. Compare: `ask_holders` sends the digests of copies to replicas, and `fetch` reads the replicas' records.
 3. Send: `send` and `store_here` merge a copy into replicas.
 4. Act: `remove` deletes a copy, unless it has changed since the scan.
@@ -84,7 +84,7 @@ class Chunk:
         self.damaged: list[bytes] = []
         """The storage keys whose record or hint does not match its checksum."""
         self.absent: list[bytes] = []
-        """The keys given to `named` that have no intact record."""
+        """The keys given to `read_keys` that have no intact record."""
         self.size_bytes = 0
 
     def add(self, key: bytes, stored: bytes) -> bool:
@@ -139,7 +139,7 @@ class RangeStreamer:
         """Like `records`, but the engine reads ahead, so it waits for the disk far less. A copy may be outdated."""
         return _Scan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
-    def named(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
+    def read_keys(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
         """Read the records of `keys`, bypassing the cache. Pass `writes` to change them. The caller limits the rate."""
         warm = self._storage.cold_reads.records(keys, writes)
         return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0), warm)
@@ -157,15 +157,15 @@ class RangeStreamer:
             nonlocal seeks
             seeks += 1
             if seeks % CHUNK_BUCKETS == 0:
-                await self.rest(1)
+                await self.throttle(1)
 
         return _Scan(self, self._bucket_prefixes(), pace)
 
     async def admit(self, chunk: Chunk) -> None:
         """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait for it."""
-        await self.rest(-(-chunk.count // SCAN_RECORDS_PER_OPERATION))
+        await self.throttle(-(-chunk.count // SCAN_RECORDS_PER_OPERATION))
 
-    async def rest(self, operations: int, delay_ms: float = 0) -> None:
+    async def throttle(self, operations: int, delay_ms: float = 0) -> None:
         """Wait until the rate limiter admits `operations`, then for `delay_ms` or one turn of the event loop."""
         await admission(self._ports, self._background, operations)
         await pause(self._ports, delay_ms)
@@ -328,7 +328,7 @@ class _Scan(Generic[T]):
         elif self._warm is not None:
             await self._warm
         if self._rest_ms:
-            await self._streamer.rest(0, self._rest_ms)
+            await self._streamer.throttle(0, self._rest_ms)
         if self._streamer.stopped:
             await Wait(lambda resume: None)
         time = self._streamer.begin_slice()

@@ -16,7 +16,7 @@ from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.replica.tombstones.due_keys import DueKeys
 from quorate.values.collections.conflicts import conflict_if_paged
 from quorate.values.pages.layout import is_paged, may_be_paged
-from quorate.values.plain.second_round import told
+from quorate.values.plain.second_round import conflict_report
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 
 
@@ -54,7 +54,7 @@ class NodeValues(Values):
         if last_write_wins:
             merged = resolve_last_write_wins(merged, True)
         merged = self._deduplication.applied(key, merged, last_write_wins)
-        self._deduplication.note(key, mine, merged)
+        self._deduplication.record_replaced(key, mine, merged)
         return merged
 
     def conflict(
@@ -63,7 +63,7 @@ class NodeValues(Values):
         """The local versions that the writer of `theirs` had not seen and must still overwrite, or None. If finding
         them needs a scan of a large collection, returns a `PagedConflict` so that the caller can scan later."""
         known_before = self._arrivals.known_before(key, theirs) if mine.elements else None
-        found = told(flags, theirs, merged, body, last_write_wins, mine, known_before)
+        found = conflict_report(flags, theirs, merged, body, last_write_wins, mine, known_before)
         return None if found is None else conflict_if_paged(key, merged, flags, found)
 
     def note_write(self, key: bytes, body: bytes) -> None:
@@ -93,14 +93,14 @@ class NodeValues(Values):
                 old = self._decoded.decode(key, stored_body) if stored_body else None
             except msgspec.DecodeError:
                 old = None
-            self._deduplication.note(key, old, theirs)
+            self._deduplication.record_replaced(key, old, theirs)
 
     def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
         if mine is None:
-            self._deduplication.note(key, None, theirs)
+            self._deduplication.record_replaced(key, None, theirs)
         known = NOTHING_KNOWN if mine is None else mine.clock
         self._recent.note_merged(key, known, theirs)
-        self._arrivals.note(key, known, theirs)
+        self._arrivals.record_arrival(key, known, theirs)
 
     def note_new(self, key: bytes, record: Record) -> None:
         self._recent.note_merged(key, NOTHING_KNOWN, record)

@@ -71,7 +71,7 @@ class Finding(NamedTuple):
     text: str
 
 
-class _Prospect(NamedTuple):
+class _ExpectedSetup(NamedTuple):
     """The addresses and cluster that a node would use if it were started with the configuration."""
 
     text: str
@@ -94,7 +94,7 @@ def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
     configuration, workers = _first_worker(configuration)
     prospect = None
     try:
-        prospect = _prospect(configuration)
+        prospect = _expected_setup(configuration)
         yield Finding("node", "ok", prospect.text)
     except StartupError as error:
         yield Finding("node", "problem", str(error))
@@ -129,10 +129,10 @@ def _first_worker(configuration: NodeConfiguration) -> tuple[NodeConfiguration, 
     return replace(configuration, name=name, data=str(path / name), workers=1), workers
 
 
-def _prospect(configuration: NodeConfiguration) -> _Prospect:
+def _expected_setup(configuration: NodeConfiguration) -> _ExpectedSetup:
     """Work out what a start with `configuration` would do. Raises `StartupError` if that start would be refused."""
     refuse_newer(Path(configuration.data))
-    directory, holder = DataDirectory.look(Path(configuration.data))
+    directory, holder = DataDirectory.open_read_only(Path(configuration.data))
     refuse_retired(directory.path)
     is_new = directory.identity() is None
     if is_new:
@@ -146,13 +146,13 @@ def _prospect(configuration: NodeConfiguration) -> _Prospect:
         what = "joins the cluster of" if configuration.join else "starts a cluster, or joins the running one, with"
         text = f"{application.candidacy.name} {what} {', '.join(application.addresses)}"
         others = list(dict.fromkeys([*application.addresses, *members]))
-        return _Prospect(text, listen, told, application.cluster_id, others, bool(configuration.peers))
+        return _ExpectedSetup(text, listen, told, application.cluster_id, others, bool(configuration.peers))
     standing = identify(configuration, directory)
     own, cluster_id = standing.own, standing.identity.cluster_id
     told = {"client": own.client_address, "http": own.http_address, "peer": own.peer_address}
     others = [member.peer_address for member in standing.cluster.ring.members if member.number != own.number]
     if holder:
-        return _Prospect(f"{own.name} runs as process {holder}", {}, told, cluster_id, others)
+        return _ExpectedSetup(f"{own.name} runs as process {holder}", {}, told, cluster_id, others)
     if needs_upgrade(directory):
         check_upgrade(configuration, directory)
         text = f"{own.name} migrates its directory from an earlier release, and resumes in cluster {cluster_id}"
@@ -162,7 +162,7 @@ def _prospect(configuration: NodeConfiguration) -> _Prospect:
         text, cluster_id = f"{own.name} starts a new cluster", ""
     else:
         text = f"{own.name} returns to cluster {cluster_id} with an empty disk"
-    return _Prospect(text, standing.listen, told, cluster_id, others)
+    return _ExpectedSetup(text, standing.listen, told, cluster_id, others)
 
 
 def _check_certificate(configuration: NodeConfiguration, told: dict[str, str]) -> Finding:
@@ -294,7 +294,7 @@ def check_names(
     every = [*listen.values(), *told.values(), *others]
     unknown = sorted({split_address(address)[0] for address in every if address not in found})
     if unknown:
-        return Finding("names", "problem", f"cannot resolve {_listed(unknown)}. Correct DNS or /etc/hosts")
+        return Finding("names", "problem", f"cannot resolve {_format_names(unknown)}. Correct DNS or /etc/hosts")
     for address in listen.values():
         host, here = split_address(address)[0], split_address(found[address])[0]
         if is_loopback(here) and not is_loopback(host):
@@ -335,7 +335,7 @@ def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False
     silent = [f"{peer.address} ({peer.fault})" for peer in peers if peer.fault]
     if silent:
         state: State = "problem" if len(silent) == len(peers) and not may_be_new else "warning"
-        text = f"{len(silent)} of {len(peers)} do not respond: {_listed(silent)}"
+        text = f"{len(silent)} of {len(peers)} do not respond: {_format_names(silent)}"
         return Finding("peers", state, f"{text}. Start them, or open their peer ports in the firewall")
     return Finding("peers", "ok", f"{len(peers)} of {len(peers)} respond")
 
@@ -371,7 +371,7 @@ async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
     return Peer(address, "", hello.cluster_id, hello.wall_ms - halfway_ms)
 
 
-def _listed(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     """Format the first few of `names`, followed by the number of the others."""
     more = len(names) - NAMED_MAX
     return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")

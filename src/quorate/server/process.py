@@ -59,7 +59,7 @@ from quorate.base.tasks import Tasks
 from quorate.compat.rings import migrate_ledger
 from quorate.dashboard.assets import load_assets
 from quorate.metadata.contents import of_value, read_ring
-from quorate.metadata.plans.losses import listed
+from quorate.metadata.plans.losses import format_bucket_names
 from quorate.net.handshake import Identity as PeerIdentity
 from quorate.node.admin.reports.relay import CommandRelay
 from quorate.node.messages import CODEC
@@ -88,7 +88,7 @@ from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
 from quorate.server.settings.own_addresses import settle_addresses
-from quorate.server.settings.reloading import Reloading
+from quorate.server.settings.reloading import ConfigurationReloader
 
 if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -172,7 +172,7 @@ class NodeProcess:
             return 0
         standing = self._standing = identify(settled, directory, joined)
         log_as(configuration, standing.identity.name, self.attached)
-        tls = self._tls = ClientTls.configured(configuration)
+        tls = self._tls = ClientTls.from_configuration(configuration)
         if others and not joins:
             check_membership(others, standing.identity, standing.cluster, peer_tls(configuration), configuration.secret)
         # The transport binds the peer port later. If it were kept open now, early peers would wait in its queue.
@@ -184,7 +184,7 @@ class NodeProcess:
                 log.warning("%s", fault)
             establish(standing, directory)
             self._peer_certificate = PeerCertificate(configuration)
-            self._reloading = Reloading(configuration, self.load)
+            self._reloading = ConfigurationReloader(configuration, self.load)
             self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, self.attached))
             workers = workers_on_host(directory.path)
             self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes(), workers)
@@ -484,7 +484,7 @@ class NodeProcess:
         from quorate.server.directory.healing import StoreHealing  # noqa: PLC0415 - loads RocksDB
 
         self.healing = self.healing or StoreHealing(self.directory.store_path)
-        self.healing.alone = len(self._standing.cluster.ring.members) == 1
+        self.healing.is_only_member = len(self._standing.cluster.ring.members) == 1
         self._store = self.healing.open(self._scheduler.deliver, self._cache_bytes.blocks, self.configuration.restored)
         self._compactor = Compactor(self._store.space())
         return self._store
@@ -527,7 +527,7 @@ class NodeProcess:
             "this node was given up, and stops. It has handed over all its data except %s, where that could apply part"
             " of a transaction. Those keys stay in %s. To hand them over regardless, start the node with"
             " --accept-partial-transactions. Otherwise erase the directory",
-            *(listed(buckets), self.directory.path),
+            *(format_bucket_names(buckets), self.directory.path),
         )
         self._events.emit("withheld", buckets=[bucket.decode(errors="backslashreplace") for bucket in buckets])
         self._stopping.set()

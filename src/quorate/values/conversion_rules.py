@@ -52,7 +52,7 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.attempts import representatives
 
 
-def settled(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
+def converted_record(record: Record, conflicts: Conflicts, now_ms: int) -> Record:
     """Rewrite `record`, whose bucket has the mode `conflicts`, so that every mode reads the same latest value from it.
 
     Returns `record` itself if nothing has to change. Live siblings stay, because the conversion can still be aborted.
@@ -86,7 +86,9 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
             dropped.append(one)
     if shows_string and winner(kept + latest) in kept:
         latest[0] = replace(latest[0], time=min(winner(kept).time + 1, TIME_MAX))
-    siblings = sorted(kept + [_inheriting(one, dropped, found.siblings) for one in latest], key=attrgetter("dot"))
+    siblings = sorted(
+        kept + [_inherit_operation_ids(one, dropped, found.siblings) for one in latest], key=attrgetter("dot")
+    )
     return record if siblings == record.siblings else Record(record.clock, siblings, record.elements)
 
 
@@ -151,8 +153,8 @@ def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Siblin
 def without_revived_elements(record: Record, now_ms: int) -> Record:
     """Remove the expired collection elements that would reappear once last-write-wins keeps only one sibling.
 
-    `record` must be the result of `settled`. It must also be the merge of all replicas, because any replica may know a
-    longer TTL. A large collection in separate pages is removed here only if all its members have expired;
+    `record` must be the result of `converted_record`. It must also be the merge of all replicas, because any replica
+    may know a longer TTL. A large collection in separate pages is removed here only if all its members have expired;
     `revived_members_before` handles the rest.
     """
     if len(record.siblings) < 2 or not has_names(record.elements):
@@ -174,7 +176,7 @@ def revived_members_before(record: Record, now_ms: int) -> int:
 
 def revives_elements(record: Record, now_ms: int) -> bool:
     """True if expired collection elements would reappear once last-write-wins keeps only one sibling. `record` must be
-    the result of `settled`."""
+    the result of `converted_record`."""
     return without_revived_elements(record, now_ms) is not record or revived_members_before(record, now_ms) > 0
 
 
@@ -188,11 +190,11 @@ def _without_tombstones(record: Record) -> Record:
         return record
     latest = winner(strings)
     dropped = [one for one in record.siblings if one not in strings]
-    siblings = [_inheriting(one, dropped, []) if one is latest else one for one in strings]
+    siblings = [_inherit_operation_ids(one, dropped, []) if one is latest else one for one in strings]
     return Record(record.clock, siblings, record.elements)
 
 
-def _inheriting(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:
+def _inherit_operation_ids(heir: Sibling, dropped: list[Sibling], live: list[Sibling]) -> Sibling:
     """Copy the operation ids of the `dropped` siblings to the surviving sibling `heir`, so that a late retry of a
     dropped write is still recognised.
 

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from quorate.base.errors import QuorateError
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 
 IN_FLIGHT_MAX: Final = 16_384
 TICK_S: Final = 0.001
@@ -32,7 +32,11 @@ Operation = tuple[str, Callable[[], Awaitable[None]]]
 
 
 async def closed_loop(
-    next_operation: Callable[[], Operation], workers: int, seconds: float, to: Recorded, stopped: Callable[[], bool]
+    next_operation: Callable[[], Operation],
+    workers: int,
+    seconds: float,
+    to: PhaseRecorder,
+    stopped: Callable[[], bool],
 ) -> None:
     """Run `workers` for `seconds`, or until `stopped()`."""
     began = time.perf_counter()
@@ -55,7 +59,7 @@ async def closed_loop(
 
 
 async def open_loop(
-    next_operation: Callable[[], Operation], rate: float, seconds: float, to: Recorded, stopped: Callable[[], bool]
+    next_operation: Callable[[], Operation], rate: float, seconds: float, to: PhaseRecorder, stopped: Callable[[], bool]
 ) -> None:
     """Start `rate` operations per second for `seconds`, or until `stopped()`, and wait for the last."""
     began = time.perf_counter()

@@ -20,7 +20,7 @@ from quorate._process import settle_allocator, settle_garbage_collector
 from quorate.base.errors import Forbidden, QuorateError
 from quorate_testing.bench.arrivals import Operation, closed_loop, open_loop
 from quorate_testing.bench.distributions import DISTRIBUTIONS
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 
 PRELOAD_ATTEMPTS: Final = 20
 PRELOAD_PAUSE_S: Final = 0.1
@@ -86,7 +86,7 @@ class Bench:
         """End the current phase, and skip those that follow."""
         self._stopped = True
 
-    async def preload(self) -> Recorded | None:
+    async def preload(self) -> PhaseRecorder | None:
         """Write this process's keys, and return what was measured if that is to be reported.
 
         Raises the `QuorateError` of a key that fails `PRELOAD_ATTEMPTS` times.
@@ -94,9 +94,9 @@ class Bench:
         await self._write_own_keys()
         return None
 
-    async def _write_own_keys(self) -> Recorded:
+    async def _write_own_keys(self) -> PhaseRecorder:
         keys = iter(self._own_keys)
-        recorded = Recorded("load", self._load.windows or math.inf)
+        recorded = PhaseRecorder("load", self._load.windows or math.inf)
         began = time.perf_counter()
 
         async def worker() -> None:
@@ -121,18 +121,18 @@ class Bench:
         recorded.seconds = time.perf_counter() - began
         return recorded
 
-    async def measure(self, phase: str) -> Recorded | None:
+    async def measure(self, phase: str) -> PhaseRecorder | None:
         """Run a phase, such as "put", "get" or "mixed", after its warm-up. None if the load was stopped before."""
         if self._load.warm_up and not self._stopped:
             await self._run(phase, self._load.warm_up)
         return None if self._stopped else await self._run(phase, self._load.seconds)
 
-    async def _run(self, phase: str, seconds: float) -> Recorded:
+    async def _run(self, phase: str, seconds: float) -> PhaseRecorder:
         load = self._load
         # Exclude existing objects from garbage collection, whose pauses would count as latency.
         settle_garbage_collector()
         settle_allocator()
-        recorded = Recorded(phase, load.windows or math.inf)
+        recorded = PhaseRecorder(phase, load.windows or math.inf)
         if load.rate:
             await open_loop(self._operations(phase), load.rate, seconds, recorded, self._is_stopped)
         else:

@@ -24,13 +24,13 @@ from quorate.client.asynchronous import connect
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate_testing.bench.checked import CheckedBench, Verdict
 from quorate_testing.bench.load import Bench, Load
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 from quorate_testing.bench.ycsb import NOT_APPLICABLE, NotApplicable, YcsbBench
 
 LOAD: Final = "load"
 CHECK: Final = "check"
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-Result = Recorded | Verdict | NotApplicable
+Result = PhaseRecorder | Verdict | NotApplicable
 
 
 class Cluster(NamedTuple):
@@ -123,7 +123,7 @@ def send(pipe: Connection, message: object) -> None:
     try:
         pipe.send(message)
     except ConnectionError:
-        raise _lost() from None
+        raise _lost_error() from None
 
 
 def receive(pipe: Connection) -> Any:
@@ -131,10 +131,10 @@ def receive(pipe: Connection) -> Any:
     try:
         return pipe.recv()
     except (EOFError, OSError):  # A process that dies in the midst of a message, or with one unread, causes an OSError.
-        raise _lost() from None
+        raise _lost_error() from None
 
 
-def _lost() -> ProcessLost:
+def _lost_error() -> ProcessLost:
     return ProcessLost("a process of the load ended unexpectedly; see the messages above")
 
 

@@ -35,7 +35,7 @@ _Entry = tuple[tuple[int, str], Tally]
 """((window, kind of operation), outcomes)"""
 
 
-class Recorded:
+class PhaseRecorder:
     """The outcomes of one phase."""
 
     def __init__(self, phase: str, window_s: float = math.inf) -> None:
@@ -57,7 +57,7 @@ class Recorded:
     def failed(self, due_s: float, kind: str, error: str) -> None:
         self._tallies[int(due_s / self._window_s), kind].errors[error] += 1
 
-    def add(self, other: Recorded) -> None:
+    def add(self, other: PhaseRecorder) -> None:
         """Add what another process has recorded of the same phase."""
         self.seconds = max(self.seconds, other.seconds)
         self._began_unix_ms = min(self._began_unix_ms, other._began_unix_ms)
@@ -90,7 +90,7 @@ class Recorded:
             for place in range(max(places, default=-1) + 1)
         ]
 
-    def measured(self) -> dict[str, Any]:
+    def histograms(self) -> dict[str, Any]:
         """The histograms that the figures come from, by kind of operation and by window."""
         return {
             "phase": self.phase,

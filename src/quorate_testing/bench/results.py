@@ -20,7 +20,7 @@ import msgspec
 from quorate._platform import memory_bytes, processor_name, usable_cores
 from quorate.base.errors import CallerError
 from quorate_testing.bench import histograms
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 
 FORMAT: Final = 1
 FILE_BYTES_MAX: Final = 512 * 1024 * 1024
@@ -113,14 +113,16 @@ class ResultsFile:
             "options": options,
             "bucket": bucket,
         }
-        self.phases: list[Recorded] = []
+        self.phases: list[PhaseRecorder] = []
         self.not_applicable: list[dict[str, Any]] = []
 
     def write(self) -> None:
         """Write the file, unless there are no results. Raises `CallerError`."""
         if not self.phases and not self.not_applicable:
             return
-        phases = [{"report": one.report(), "windows": one.windows(), "recorded": one.measured()} for one in self.phases]
+        phases = [
+            {"report": one.report(), "windows": one.windows(), "recorded": one.histograms()} for one in self.phases
+        ]
         document = {**self._head, "phases": phases, "not_applicable": self.not_applicable}
         try:
             self._path.write_bytes(msgspec.json.format(msgspec.json.encode(document), indent=1) + b"\n")

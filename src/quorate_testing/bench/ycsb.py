@@ -19,7 +19,7 @@ from quorate.base.errors import QuorateError
 from quorate_testing.bench.arrivals import Operation
 from quorate_testing.bench.distributions import latest, zipfian
 from quorate_testing.bench.load import Bench, Load, MissingValue, Target
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 
 
 class Workload(NamedTuple):
@@ -75,7 +75,7 @@ class YcsbBench(Bench):
         self._next_value = itertools.cycle([self._random_value() for _ in range(VALUES)]).__next__
         self._new_numbers = itertools.count(load.keys + load.process, load.processes)
 
-    async def preload(self) -> Recorded:
+    async def preload(self) -> PhaseRecorder:
         return await self._write_own_keys()
 
     def _operations(self, phase: str) -> Callable[[], Operation]:
@@ -109,9 +109,9 @@ class YcsbBench(Bench):
         got = await self._bucket.get(key)
         if not got:
             raise MissingValue("a key has no value; run the load phase")
-        await self._bucket.put(key, self._modified(got), got.context)
+        await self._bucket.put(key, self._modify_record(got), got.context)
 
-    def _modified(self, got: Any) -> bytes:
+    def _modify_record(self, got: Any) -> bytes:
         if not self._fields:
             return self._next_value()
         try:

@@ -21,7 +21,7 @@ from quorate_testing.bench.checked import Verdict
 from quorate_testing.bench.distributions import DISTRIBUTIONS
 from quorate_testing.bench.load import Load
 from quorate_testing.bench.processes import CHECK, LOAD, Cluster, bucket_properties, run_phases
-from quorate_testing.bench.recorded import Recorded
+from quorate_testing.bench.recorded import PhaseRecorder
 from quorate_testing.bench.results import ResultsFile
 from quorate_testing.cli.bench_results import compare_command, plot_command
 
@@ -228,8 +228,8 @@ class _Printer:
         if not as_json:
             click.echo(TITLES)
 
-    def show(self, result: Recorded | Verdict | ycsb.NotApplicable) -> None:
-        if isinstance(result, Recorded):
+    def show(self, result: PhaseRecorder | Verdict | ycsb.NotApplicable) -> None:
+        if isinstance(result, PhaseRecorder):
             lines = [*(result.windows() if self._with_windows else []), result.report()]
             self.failed |= "StaleRead" in lines[-1]["errors"]
             if self._file:

@@ -25,7 +25,7 @@ from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.mixed.features import FEATURES, pair
 from quorate_testing.sim.runner.batch import Difference, run_batch, run_twice
-from quorate_testing.sim.runner.coverage import EXPECTED, LONG_BATCH_RUNS
+from quorate_testing.sim.runner.coverage import EXPECTED_STATES, LONG_BATCH_RUNS
 from quorate_testing.sim.runner.summary import Count, Summary, versions
 
 SEEDS_SHOWN = 10
@@ -122,7 +122,7 @@ def _show(summary: Summary) -> None:
     if summary.runs > 1:
         rows: list[tuple[str, ...]] = []
         for name, counts in (("operation", summary.operations), ("fault", summary.faults), ("state", summary.states)):
-            order = [state for state in EXPECTED if state in counts] if name == "state" else sorted(counts)
+            order = [state for state in EXPECTED_STATES if state in counts] if name == "state" else sorted(counts)
             for what in order:
                 rows.append((f"{name}: {what}", f"{counts[what].times:,}", f"{counts[what].runs:,}"))
             rows.append(())

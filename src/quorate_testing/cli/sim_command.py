@@ -19,7 +19,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.common.options import Duration
 from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
-from quorate_testing.cli.sim_single_run import shrink_and_print, tell
+from quorate_testing.cli.sim_single_run import print_transcript, shrink_and_print
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS, SETS
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
@@ -34,7 +34,7 @@ RUNS_MAX = 1_000_000
 SEEDS_RANGE = 1 << 32
 
 
-def _listed(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, ...]:
+def _parse_list(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, ...]:
     parts = tuple(part.strip() for part in (text or "").split(",") if part.strip() and part.strip() != "none")
     unknown = [part for part in parts if part not in known]
     if unknown:
@@ -43,12 +43,12 @@ def _listed(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, .
 
 
 def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    names = KINDS if text is None else _listed(text, (*SETS, *ALL_KINDS), "fault")
+    names = KINDS if text is None else _parse_list(text, (*SETS, *ALL_KINDS), "fault")
     return tuple(dict.fromkeys(kind for name in names for kind in SETS.get(name, (name,))))
 
 
 def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return _listed(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES))), "feature")
+    return _parse_list(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES))), "feature")
 
 
 def _check_features(options: SimOptions) -> None:
@@ -60,7 +60,7 @@ def _check_features(options: SimOptions) -> None:
 
 
 def _subjects(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    return _listed(text, SUBJECTS, "subject")
+    return _parse_list(text, SUBJECTS, "subject")
 
 
 def _fault_names(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
@@ -200,7 +200,7 @@ def sim_command(
     if shrink:
         return shrink_and_print(first, options, jobs, shrink_runs, about, only)
     if trace:
-        return tell(first, options, about, only)
+        return print_transcript(first, options, about, only)
     return simulate(first, runs, options, jobs, twice=twice, as_json=as_json, report=report)
 
 

@@ -39,7 +39,7 @@ def print_outcome(outcome: Outcome, options: SimOptions) -> None:
         click.echo(f"  replay: {replay_command(outcome.seed, options)}")
 
 
-def tell(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> int:
+def print_transcript(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> int:
     """Run one seed and print its transcript. Returns the exit code."""
     outcome = run_with_transcript(seed, options, click.echo, about, only)
     print_outcome(outcome, options)

@@ -115,7 +115,7 @@ class FuzzCluster:
                 self.loop.run_until(end_us)
                 return
             except Exception as error:
-                self.faults.raised(error)
+                self.faults.record_exception(error)
 
     def wait_until(self, holds: Callable[[], bool], limit_ms: float) -> bool:
         """Advance time until `holds()` is true. Returns False if the limit passes first."""
@@ -195,7 +195,7 @@ class FuzzCluster:
             try:
                 ask(answers.append)
             except Exception as error:
-                self.faults.raised(error)
+                self.faults.record_exception(error)
             self.wait_until(lambda: bool(answers), 2_000)
             if answers and not isinstance(answers[0], Failure):
                 return answers[0]

@@ -115,7 +115,7 @@ class DynamoDbBodies:
         try:
             steps.run(service.respond(call, f"DynamoDB_20120810.{operation}", body), replies.append)
         except Exception as error:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
         for _ in range(REPLY_MS_MAX):
             if replies:
                 encode(replies[0].document)

@@ -38,7 +38,7 @@ class Findings:
         if len(fault.examples) < EXAMPLES_MAX:
             fault.examples.append(self.context)
 
-    def raised(self, error: BaseException) -> None:
+    def record_exception(self, error: BaseException) -> None:
         """Record an unexpected exception."""
         if str(error) in self.expected:
             return
@@ -70,6 +70,6 @@ class _Handler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
         if error is not None:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
         elif "this is a bug" in record.getMessage():
             self._faults.add(record.getMessage())

@@ -113,7 +113,7 @@ class HostilePeer:
             else:
                 node.get(GetRequest(b"b", key), _ignore)
         except Exception as error:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
 
     # --- sending ---
 
@@ -148,7 +148,7 @@ class HostilePeer:
             if self._rng.chance(RESET_SHARE):
                 self.world.network.reset(self._meant.source, self._meant.victim)
         except Exception as error:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
 
     def _random_message(self) -> list[Any]:
         return self._values.message(self._rng.choice(list(self._kinds.values())))

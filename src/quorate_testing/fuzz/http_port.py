@@ -127,7 +127,7 @@ class HttpPort:
     def _on_loop_error(self, context: dict[str, object]) -> None:
         error = context.get("exception")
         if isinstance(error, BaseException):
-            self._faults.raised(error)
+            self._faults.record_exception(error)
         else:
             self._faults.add(str(context.get("message")))
 
@@ -141,7 +141,7 @@ class HttpPort:
         try:
             socket.feed(data)
         except Exception as error:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
         for turn in range(TURNS_MAX):
             await asyncio.sleep(0)
             if socket.written or socket.closed:

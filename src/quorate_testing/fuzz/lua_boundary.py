@@ -154,7 +154,7 @@ class LuaBoundary:
         self._rng = Streams(seed).stream("lua")
         self._caps = Caps(faults, Process(VirtualLoop()), ITERATION_MS, GROWTH_MIB)
         self._sandbox = LuaSandbox()
-        self._kept: list[object] = []
+        self._compiled_scripts: list[object] = []
         """Compiled scripts stay in the state, as in a node's cache."""
         self.sent = self.refused = 0
 
@@ -170,14 +170,17 @@ class LuaBoundary:
             except CallerError:
                 self.refused += 1
             except Exception as error:
-                self._faults.raised(error)
+                self._faults.record_exception(error)
             self._caps.end_iteration()
 
     def _outcome(self, body: bytes, invocation: Invocation) -> Outcome:
         if self._sandbox.spent or self._rng.chance(0.05):
-            self._sandbox, self._kept = LuaSandbox(KIB * self._rng.choice(STATE_KIB) + self._rng.below(64 * KIB)), []
+            self._sandbox, self._compiled_scripts = (
+                LuaSandbox(KIB * self._rng.choice(STATE_KIB) + self._rng.below(64 * KIB)),
+                [],
+            )
         function, commands = self._sandbox.compile(body), _Commands()
-        self._kept.append(function)
+        self._compiled_scripts.append(function)
         if self._rng.chance(0.2):
             return steps.immediately(self._sandbox.run_in_steps(function, invocation, commands))
         return self._sandbox.run(function, invocation, commands.reply_to)

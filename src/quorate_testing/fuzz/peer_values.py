@@ -16,7 +16,7 @@ from quorate.metadata.contents import of_value, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
 from quorate_testing.fuzz.cluster import FuzzCluster
-from quorate_testing.fuzz.typed_values import NOTHING
+from quorate_testing.fuzz.typed_values import NO_VALUE
 from quorate_testing.sim.base.random_streams import SeededRng
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -41,7 +41,7 @@ class PeerValues:
     def named(self, name: str) -> Any:
         """A value for the field `name`, or `NOTHING`."""
         make = getattr(self, f"of_{name}", None)
-        return NOTHING if make is None else make()
+        return NO_VALUE if make is None else make()
 
     def of_id(self) -> int:
         asked = self.asked.get(self.victim)
@@ -176,7 +176,7 @@ class PeerValues:
         if choice < 6:
             plain[self.rng.below(5)] = self.rng.choice([0, 1, 2**63 - 1, [], [1], b"", "x"])
         elif choice < 12:
-            plain[4] = self._corrupted(value)
+            plain[4] = self._corrupt_ring(value)
         return plain  # type: ignore[no-any-return]
 
     of_value = of_catch_up = of_ring
@@ -187,7 +187,7 @@ class PeerValues:
         ring = msgspec.structs.replace(metadata.ring, version=metadata.ring.version + 1)
         return to_value(msgspec.structs.replace(metadata, ring=ring), value.forced)
 
-    def _corrupted(self, value: RingValue) -> bytes:
+    def _corrupt_ring(self, value: RingValue) -> bytes:
         """Return the body of `value` with one error. If the result is a valid ring, return the original body."""
         try:
             document = _plain(value.body)

@@ -155,7 +155,7 @@ class RespPort:
             self._socket.feed(data[:cut])
             self._socket.feed(data[cut:])
         except Exception as error:
-            self._faults.raised(error)
+            self._faults.record_exception(error)
         self.world.advance(self._rng.choice([0, 0, 0, 1, 30]))
         self._socket.take()
 

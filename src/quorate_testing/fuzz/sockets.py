@@ -19,7 +19,7 @@ class Socket(asyncio.Transport):
         self.written_bytes = 0
         self.reading = True
         self.closed = False
-        self._told = False
+        self._loss_reported = False
 
     def connect(self, protocol: Any) -> None:
         self.protocol = protocol
@@ -38,8 +38,8 @@ class Socket(asyncio.Transport):
 
     def settle(self) -> bool:
         """Report a pending close to the protocol, as the event loop would. Returns True if the connection has ended."""
-        if self.closed and not self._told:
-            self._told = True
+        if self.closed and not self._loss_reported:
+            self._loss_reported = True
             self.protocol.connection_lost(None)
         return self.closed
 

@@ -18,10 +18,10 @@ LENGTH_MAX: Final = 40
 MAX_LENGTH_SHARE: Final = 0.01
 """Share of values that have the maximum length."""
 LONG_MAX: Final = 70_000
-NOTHING: Final = object()
+NO_VALUE: Final = object()
 
 Named = Callable[[str], Any]
-"""Returns a plausible value for a field name, or `NOTHING`."""
+"""Returns a plausible value for a field name, or `NO_VALUE`."""
 
 
 class TypedValues:
@@ -30,7 +30,7 @@ class TypedValues:
     def __init__(self, rng: SeededRng, named: Named, certain: Container[str] = ()) -> None:
         """The fields listed in `certain` always get their value from `named`."""
         self._rng = rng
-        self._named = named
+        self._value_for_field = named
         self._certain = certain
 
     def message(self, kind: inspect.StructType) -> list[Any]:
@@ -41,8 +41,8 @@ class TypedValues:
         """Return a value for one field of a message."""
         field = kind.fields[place]
         if field.name in self._certain or self._rng.chance(PLAUSIBLE_SHARE):
-            value = self._named(field.name)
-            if value is not NOTHING:
+            value = self._value_for_field(field.name)
+            if value is not NO_VALUE:
                 return value
         return self.of(field.type)
 

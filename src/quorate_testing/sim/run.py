@@ -45,13 +45,13 @@ from quorate_testing.sim.faults.bucket_settings import BucketChanges
 from quorate_testing.sim.faults.days import GRACE_MARGIN_MS
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
-from quorate_testing.sim.machine.pages import paging
+from quorate_testing.sim.machine.pages import with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.run import MixedSimulation
 from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.storage.dispatcher import Keyspace
-from quorate_testing.sim.storage.verdict import Judge
+from quorate_testing.sim.storage.verdict import RunChecker
 from quorate_testing.sim.storage.workload import Workload
 from quorate_testing.sim.tables.run import TableSimulation
 from quorate_testing.sim.transactions.run import TransactionSimulation
@@ -140,7 +140,7 @@ class Simulation:
         self.changing = MEMBERSHIP in self.faults.enabled
         self.planning = self.changing or PROPERTIES in self.faults.enabled
         """True if the run may have plans."""
-        self.judge = Judge(self.cluster, self.workload, self.changes, self.observer, choices, self.changing)
+        self.judge = RunChecker(self.cluster, self.workload, self.changes, self.observer, choices, self.changing)
         if availability is not None:
             self.faults.processes.on_victim = lambda number: setattr(availability, "victim", number)
         self.fence_check = FenceCheck(self.cluster)
@@ -179,7 +179,7 @@ class Simulation:
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=paging(choices.options_of_nodes, options.small_pages),
+            options=with_page_fanout(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
             table=choices.table,
             level=options.level,
@@ -223,8 +223,8 @@ class Simulation:
             durability=self.cluster.defaults.durability,
             operations=dict(sorted(self.workload.counts.items())),
             faults=dict(sorted(self.faults.scene.counts.items())),
-            violations=self.found()[:VIOLATIONS_MAX],
-            reached=self._reached(),
+            violations=self.all_violations()[:VIOLATIONS_MAX],
+            reached=self._reached_counts(),
             nodes=self.choices.nodes,
             occurred=list(self.faults.scene.happened),
         )
@@ -233,7 +233,7 @@ class Simulation:
         """(bucket, key) of the keys that clients use."""
         return self.judge.names()
 
-    def found(self) -> list[Violation]:
+    def all_violations(self) -> list[Violation]:
         """Return the violations so far."""
         cluster = self.cluster
         found = self.observer.violations + cluster.tombstones.violations + cluster.rings.violations
@@ -261,7 +261,7 @@ class Simulation:
     def _report_violation(self, check: str, message: str) -> None:
         self.violations.append(Violation(check, message))
 
-    def _reached(self) -> dict[str, int]:
+    def _reached_counts(self) -> dict[str, int]:
         sums = self.cluster.counters()
         sums["fenced by their disks"] = self.fence_check.fenced
         sums["siblings collected"] = self.cluster.tombstones.collected
@@ -278,7 +278,7 @@ class Simulation:
             return
         self._set_buckets()
         self._load()
-        if not self.wait_until(self.changes.settled, PLAN_LIMIT_MS, REPAIR_STEP_MS):
+        if not self.wait_until(self.changes.is_settled, PLAN_LIMIT_MS, REPAIR_STEP_MS):
             self._report_violation("plan", f"a plan did not finish: {self._transfers()}")
             return
         if not self.wait_until(self.cluster.whole, HEAL_LIMIT_MS):
@@ -292,8 +292,8 @@ class Simulation:
         if not self.wait_until(lambda: not self.cluster.bootstrap(), BOOTSTRAP_LIMIT_MS, REPAIR_STEP_MS):
             message = f"stores are still bootstrapping or fenced (member: partitions): {self.cluster.bootstrap()}"
             self._report_violation("heal", message)
-        if not self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS):
-            self._report_violation(Check.CONVERGENCE, f"replicas did not converge: {self.judge.unlike()}")
+        if not self.wait_until(self.judge.replicas_agree, REPAIR_LIMIT_MS, REPAIR_STEP_MS):
+            self._report_violation(Check.CONVERGENCE, f"replicas did not converge: {self.judge.differing_keys()}")
         if not self.wait_until(self._all_replicas_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
             self._report_violation("heal", "some replicas of conflicts=none keys did not resume voting")
         if self.planning and not self.wait_until(lambda: not self.judge.strays(), CLEAR_LIMIT_MS, REPAIR_STEP_MS):
@@ -336,13 +336,14 @@ class Simulation:
             gone = [(number, machine.node) for number, machine in cluster.machines.items() if number in departed]
             return [n for n, node in gone if node is not None and not node.read_only_mode.reason]
 
-        if not self.wait_until(lambda: not behind() and not self.changes.moved(), RING_LIMIT_MS):
-            message = f"{behind()} do not use ring version {cluster.ring.version}, or {self.changes.moved()} have moved"
+        if not self.wait_until(lambda: not behind() and not self.changes.moved_members(), RING_LIMIT_MS):
+            moved = self.changes.moved_members()
+            message = f"{behind()} do not use ring version {cluster.ring.version}, or {moved} have moved"
             self._report_violation("plan", message)
         if not self.wait_until(lambda: not remaining(), DEPARTURE_LIMIT_MS):
             self._report_violation("plan", f"{remaining()} were removed, but did not exit")
         for number, machine in cluster.machines.items():
-            if machine.gone and machine.up:
+            if machine.is_removed and machine.up:
                 cluster.kill(number)
 
     def _transfers(self) -> object:
@@ -393,7 +394,7 @@ class Simulation:
     def _on_hint_removed(self, member: int, home: int, stored_key: bytes, clock: VersionVector) -> None:
         """Check that a deleted hint was durable on its target replica, or on all other replicas of the key."""
         targets = self.cluster.rings.targets(home, stored_key, self.cluster.machines[member].own.region)
-        if self.cluster.machines[member].gone:
+        if self.cluster.machines[member].is_removed:
             # A node that has left does not wait for unreachable replicas. The reachable ones take its hints.
             targets += [[keeper] for keeper in self.cluster.rings.all_replicas(stored_key)]
         if not any(all(self._replica_holds(target, stored_key, clock) for target in wanted) for wanted in targets):
@@ -407,7 +408,7 @@ class Simulation:
         cluster = self.cluster
         if cluster.tombstones.covers(stored_key, clock):
             return True  # An old hint, on a disk that was rolled back.
-        return cluster.lost_lately(home, stored_key) or cluster.copies.replica_holds(home, stored_key, clock)
+        return cluster.lost_recently(home, stored_key) or cluster.copies.replica_holds(home, stored_key, clock)
 
     def _let_grace_elapse(self) -> None:
         """Let `grace` elapse with all replicas present and equal, and check that every tombstone is collected.
@@ -419,8 +420,8 @@ class Simulation:
         self.cluster.pass_days(grace_ms - 2 * GRACE_MARGIN_MS)
         self.advance(2 * SWEEP_INTERVAL_MS + COLLECT_QUIET_MS)
         self.cluster.pass_days(grace_ms)
-        if not self.wait_until(lambda: not self.judge.dead(), COLLECTION_LIMIT_MS, REPAIR_STEP_MS):
-            self._report_violation(Check.TOMBSTONES, f"never collected: {self.judge.dead()}")
+        if not self.wait_until(lambda: not self.judge.collectable_records(), COLLECTION_LIMIT_MS, REPAIR_STEP_MS):
+            self._report_violation(Check.TOMBSTONES, f"never collected: {self.judge.collectable_records()}")
 
     def _all_replicas_vote(self) -> bool:
         """True if every replica of every `conflicts=none` key votes."""
@@ -452,10 +453,10 @@ class Simulation:
         failures: list[str] = []
         for turn in range(SWEEPS_MAX):
             failures = self._read_all_keys(turn)
-            if not failures and self.judge.alike():
+            if not failures and self.judge.replicas_agree():
                 return
         if self.choices.layout.regions and not failures:  # Reads repair the replicas of their own region only.
-            self.wait_until(self.judge.alike, REPAIR_LIMIT_MS, REPAIR_STEP_MS)
+            self.wait_until(self.judge.replicas_agree, REPAIR_LIMIT_MS, REPAIR_STEP_MS)
         self.violations += [Violation("heal", f"a read after healing failed: {failure}") for failure in failures]
 
     def _read_all_keys(self, turn: int) -> list[str]:

@@ -43,7 +43,7 @@ def command(*arguments: str) -> str:
     return done.stdout
 
 
-def need(*arguments: str) -> None:
+def require_command(*arguments: str) -> None:
     """Run a system command that the trial depends on. Raises `Skipped` if it fails."""
     try:
         command(*arguments)
@@ -87,7 +87,7 @@ def small_disk(path: Path) -> Iterator[SmallDisk]:
     """A tmpfs on `path`, unmounted at the end."""
     need_root("mounting a small file system")
     path.mkdir()
-    need("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=700", "tmpfs", str(path))
+    require_command("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=700", "tmpfs", str(path))
     try:
         yield SmallDisk(path)
     finally:

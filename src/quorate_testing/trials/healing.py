@@ -64,12 +64,12 @@ async def repair(node: RealNode, password: str) -> int:
         moved += int(found["received"]) + int(found["sent"])
         if found["complete"]:
             return moved
-        if not any(map(_is_away, found["peers"].values())) or time.monotonic() > deadline:
+        if not any(map(_is_unreachable, found["peers"].values())) or time.monotonic() > deadline:
             raise TrialError(f"the repair of {node.name} is not complete: {found}")
         await asyncio.sleep(STATUS_INTERVAL_S)
 
 
-def _is_away(peer: dict[str, Any]) -> bool:
+def _is_unreachable(peer: dict[str, Any]) -> bool:
     return peer["state"] == "unreachable" or peer.get("reason") == "the connection was lost"
 
 

@@ -23,13 +23,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from quorate_testing.trials.ground import CommandFailed, command, need, need_root, run_in
+from quorate_testing.trials.ground import CommandFailed, command, need_root, require_command, run_in
 from quorate_testing.trials.switch import Switch
 
 PORT_BASE: Final = 7400
 CLIENT_HOST: Final = 254
 PREFIX_BITS: Final = 24
-_COUNTED: Final = re.compile(r"counter packets (\d+)")
+_PACKET_COUNT: Final = re.compile(r"counter packets (\d+)")
 FAULTS_TABLE: Final = """
 table inet quorate {
     chain faults {
@@ -63,7 +63,7 @@ class Namespaces:
         self._bridge = f"qb{self._pid}"
         self.delays = False
         self.no_delay_because = ""
-        self._delayed: list[int] = []
+        self._delayed_nodes: list[int] = []
         self._switch: Switch | None = None
 
     def open(self) -> None:
@@ -71,9 +71,9 @@ class Namespaces:
         need_root("making network namespaces")
         try:
             # These three commands probe the machine. If they succeed, any later failure is a bug.
-            need("ip", "netns", "add", self.namespace(1))
-            need("ip", "link", "add", self._bridge, "type", "bridge")
-            need(*self.launcher(1), "nft", "list", "tables")
+            require_command("ip", "netns", "add", self.namespace(1))
+            require_command("ip", "link", "add", self._bridge, "type", "bridge")
+            require_command(*self.launcher(1), "nft", "list", "tables")
             self._make()
         except BaseException:
             self.close()
@@ -126,21 +126,21 @@ class Namespaces:
             self._switch.delay(source, delay_ms)
         else:
             await self._inside(source, "tc", "qdisc", "add", "dev", "eth0", "root", "netem", "delay", f"{delay_ms}ms")
-        self._delayed.append(source)
+        self._delayed_nodes.append(source)
 
     async def heal(self) -> int:
         """End all network faults. Returns the number of packets that they dropped."""
         dropped = 0
         for number in self._numbers:
             rules = await self._inside(number, "nft", "list", "chain", "inet", "quorate", "faults")
-            dropped += sum(int(packets) for packets in _COUNTED.findall(rules))
+            dropped += sum(int(packets) for packets in _PACKET_COUNT.findall(rules))
             await self._inside(number, "nft", "flush", "chain", "inet", "quorate", "faults")
-        for number in dict.fromkeys(self._delayed):
+        for number in dict.fromkeys(self._delayed_nodes):
             if self._switch is not None:
                 self._switch.delay(number, 0)
             else:
                 await self._inside(number, "tc", "qdisc", "del", "dev", "eth0", "root")
-        self._delayed.clear()
+        self._delayed_nodes.clear()
         return dropped
 
     async def _rule(self, number: int, rule: str) -> None:

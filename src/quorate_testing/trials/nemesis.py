@@ -35,7 +35,7 @@ LOST_HOST: Final = "lost-host"
 FENCE_LIMIT_S: Final = 30.0
 WRITES_REQUIRED: Final = 20
 CARRY_ON_LIMIT_S: Final = 30.0
-LOOK_INTERVAL_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 SLOW_PERIODS: Final = 4
 REBOOT_ABSENCE_MAX_S: Final = 25.0
 JUMP_MS: Final = 30_000
@@ -43,7 +43,7 @@ LEAP_MS: Final = 3_600_000
 """Far beyond the documented skew of a minute."""
 
 
-class Scene:
+class FaultTarget:
     """The cluster and load that faults act on. `faults` counts them by kind, and `skipped` lists those that were not
     possible, with reasons."""
 
@@ -81,11 +81,11 @@ class Scene:
         await asyncio.sleep(self.rng.uniform(low_s, high_s))
         self.workload.check()
 
-    def cycled(self) -> None:
+    def end_cycle(self) -> None:
         self._advance()
 
 
-async def kill(scene: Scene) -> None:
+async def kill(scene: FaultTarget) -> None:
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.05, 0.8)
@@ -104,10 +104,10 @@ async def kill(scene: Scene) -> None:
                 await victim.start()
         for victim in victims:
             await victim.wait_ready()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def pause(scene: Scene) -> None:
+async def pause(scene: FaultTarget) -> None:
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.1, 0.6)
@@ -118,10 +118,10 @@ async def pause(scene: Scene) -> None:
         await scene.load(0.05, 3.0)
         for victim in victims:
             victim.resume()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def slow(scene: Scene) -> None:
+async def slow(scene: FaultTarget) -> None:
     for _ in range(scene.cycles):
         victim = scene.victims()[0]
         for _ in range(SLOW_PERIODS):
@@ -130,10 +130,10 @@ async def slow(scene: Scene) -> None:
             victim.resume()
             await scene.load(0.15, 0.25)
         scene.count("slow host")
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def reboot(scene: Scene) -> None:
+async def reboot(scene: FaultTarget) -> None:
     for _ in range(scene.cycles):
         first, second = scene.rng.sample(list(scene.cluster.nodes.values()), 2)
         await scene.load(0.1, 0.6)
@@ -146,10 +146,10 @@ async def reboot(scene: Scene) -> None:
         await _check_writes_continue(scene, "two hosts have rebooted")
         await second.start()
         await second.wait_ready()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def lose_host(scene: Scene) -> None:
+async def lose_host(scene: FaultTarget) -> None:
     """Cut off a host and then its power. Its disks are kept for the write-quorum check, which finds a write that was
     acknowledged on only one host."""
     net, hosts = scene.network, scene.cluster.hosts
@@ -166,10 +166,10 @@ async def lose_host(scene: Scene) -> None:
         scene.count("lost host")
         await _check_writes_continue(scene, "a host with two workers is lost")
         await scene.cluster.start_all()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def restart(scene: Scene) -> None:
+async def restart(scene: FaultTarget) -> None:
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.1, 0.6)
@@ -183,10 +183,10 @@ async def restart(scene: Scene) -> None:
             await victim.start()
         for victim in victims:
             await victim.wait_ready()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def network(scene: Scene) -> None:
+async def network(scene: FaultTarget) -> None:
     net = scene.network
     assert net is not None, "the trial has namespaces"
     kinds: list[Callable[[], Awaitable[None]]] = [
@@ -206,12 +206,12 @@ async def network(scene: Scene) -> None:
         await (kinds[cycle] if cycle < len(kinds) else scene.rng.choice(kinds))()
         await scene.load(0.3, 3.5)
         dropped += await net.heal()
-        scene.cycled()
+        scene.end_cycle()
     if not dropped:
         raise TrialError("the faults of the network dropped no packets, so the nft rules have no effect")
 
 
-async def _partition(scene: Scene, net: Namespaces) -> None:
+async def _partition(scene: FaultTarget, net: Namespaces) -> None:
     side = scene.rng.sample(list(scene.cluster.nodes), 2)
     for one in side:
         for other in scene.cluster.nodes:
@@ -221,7 +221,7 @@ async def _partition(scene: Scene, net: Namespaces) -> None:
     scene.count("partition")
 
 
-async def _isolate(scene: Scene, net: Namespaces) -> None:
+async def _isolate(scene: FaultTarget, net: Namespaces) -> None:
     victim = scene.rng.choice(list(scene.cluster.nodes))
     for other in scene.cluster.nodes:
         if other != victim:
@@ -230,14 +230,14 @@ async def _isolate(scene: Scene, net: Namespaces) -> None:
     scene.count("isolation")
 
 
-async def _cut(scene: Scene, net: Namespaces) -> None:
+async def _cut(scene: FaultTarget, net: Namespaces) -> None:
     for _ in range(1 + scene.rng.below(3)):
         source, target = scene.rng.sample(list(scene.cluster.nodes), 2)
         await net.cut(source, target)
     scene.count("one-way cut")
 
 
-async def _lose(scene: Scene, net: Namespaces) -> None:
+async def _lose(scene: FaultTarget, net: Namespaces) -> None:
     everywhere = scene.rng.chance(0.5)
     share = 1 + scene.rng.below(8) if everywhere else 10 + scene.rng.below(40)
     for victim in list(scene.cluster.nodes) if everywhere else scene.rng.sample(list(scene.cluster.nodes), 1):
@@ -245,14 +245,14 @@ async def _lose(scene: Scene, net: Namespaces) -> None:
     scene.count("loss everywhere" if everywhere else "loss")
 
 
-async def _delay(scene: Scene, net: Namespaces) -> None:
+async def _delay(scene: FaultTarget, net: Namespaces) -> None:
     delay_ms = scene.rng.choice((5, 20, 80, 250))
     for victim in scene.rng.sample(list(scene.cluster.nodes), 1 + scene.rng.below(3)):
         await net.delay(victim, delay_ms)
     scene.count("delay")
 
 
-async def disk_full(scene: Scene) -> None:
+async def disk_full(scene: FaultTarget) -> None:
     disk = scene.disk
     assert disk is not None, "the trial has a small disk"
     victim = scene.cluster.nodes[max(scene.cluster.nodes)]
@@ -273,10 +273,10 @@ async def disk_full(scene: Scene) -> None:
         disk.free()
         await victim.start()
         await victim.wait_ready()
-        scene.cycled()
+        scene.end_cycle()
 
 
-async def _wait_until_fenced(scene: Scene, victim: RealNode, witness: RealNode) -> None:
+async def _wait_until_fenced(scene: FaultTarget, victim: RealNode, witness: RealNode) -> None:
     """Wait until another node's status says that the victim is fenced, and why."""
     deadline = time.monotonic() + FENCE_LIMIT_S
     while True:
@@ -287,10 +287,10 @@ async def _wait_until_fenced(scene: Scene, victim: RealNode, witness: RealNode) 
             message = f"{victim.name} has had a full disk for {FENCE_LIMIT_S:g} s, and its state is {found['state']}"
             scene.violations.append(Violation("heal", message))
             return
-        await asyncio.sleep(LOOK_INTERVAL_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _check_writes_continue(scene: Scene, fault: str) -> None:
+async def _check_writes_continue(scene: FaultTarget, fault: str) -> None:
     """Check that the other nodes still acknowledge writes."""
     before, deadline = scene.workload.acknowledged, time.monotonic() + CARRY_ON_LIMIT_S
     while scene.workload.acknowledged < before + WRITES_REQUIRED:
@@ -299,10 +299,10 @@ async def _check_writes_continue(scene: Scene, fault: str) -> None:
             message = f"{fault}, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"
             scene.violations.append(Violation(Check.AVAILABILITY, message))
             return
-        await scene.load(LOOK_INTERVAL_S, LOOK_INTERVAL_S)
+        await scene.load(POLL_INTERVAL_S, POLL_INTERVAL_S)
 
 
-async def _start_on_full_disk(scene: Scene, victim: RealNode) -> None:
+async def _start_on_full_disk(scene: FaultTarget, victim: RealNode) -> None:
     """Start the node on a full disk. It may refuse to start or start fenced, but must not damage its data."""
     await victim.start()
     try:
@@ -316,7 +316,7 @@ async def _start_on_full_disk(scene: Scene, victim: RealNode) -> None:
     await victim.kill()
 
 
-async def clock(scene: Scene) -> None:
+async def clock(scene: FaultTarget) -> None:
     nodes = list(scene.cluster.nodes.values())
     for _ in range(scene.cycles):
         await scene.load(0.1, 0.8)
@@ -325,7 +325,7 @@ async def clock(scene: Scene) -> None:
             bound_ms = LEAP_MS if far else JUMP_MS
             await _set_clock(victim, int(scene.rng.uniform(-bound_ms, bound_ms)))
             scene.count("clock leaps beyond the skew" if far else "clock jumps")
-        scene.cycled()
+        scene.end_cycle()
     for node in nodes:
         await _set_clock(node, 0)
 
@@ -336,7 +336,7 @@ async def _set_clock(node: RealNode, offset_ms: int) -> None:
     await node.wait_clock(offset_ms)
 
 
-NEMESES: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
+NEMESES: Final[dict[str, Callable[[FaultTarget], Awaitable[None]]]] = {
     "kill": kill,
     "pause": pause,
     "slow": slow,

@@ -107,12 +107,12 @@ class RecordingEngine:
             self._engine.write(batch)
             return
         self._append(Kind.BATCH, msgspec.msgpack.encode(recorded))
-        self._watched(lambda: self._engine.write(batch))
+        self._record_outcome(lambda: self._engine.write(batch))
 
     def close(self) -> None:
         self._engine.close()
 
-    def _watched(self, change: Callable[[], None]) -> None:
+    def _record_outcome(self, change: Callable[[], None]) -> None:
         try:
             change()
         except StorageError:

@@ -67,7 +67,7 @@ class RegisterLoad:
         self._began_us = now_us()
         self.issuing = True
         for client in self._clients:
-            client.think()
+            client.schedule_request()
 
     async def stop(self) -> None:
         """Send no new requests, and wait for those in flight. Raises any exception that ended a client."""

@@ -101,12 +101,12 @@ class Replay:
             stored = verdicts.get(incarnation.number)
             if stored is None:
                 stored = holds(engine, incarnation.changes[-1])
-            last_counts = self._judge_end(name, incarnation, stored)
+            last_counts = self._last_batch_is_stored(name, incarnation, stored)
             for change in incarnation.changes if last_counts else incarnation.changes[:-1]:
                 position += 1
                 yield change.time_ns, number, position, change
 
-    def _judge_end(self, name: str, incarnation: Incarnation, stored: bool) -> bool:
+    def _last_batch_is_stored(self, name: str, incarnation: Incarnation, stored: bool) -> bool:
         """True if the last batch of this process counts as stored."""
         if incarnation.finished:
             if not stored:
@@ -126,14 +126,14 @@ class Replay:
         for space, key, value in change.batch:
             held = contents[space]
             if space == Space.DATA:
-                self._look_for_second_rounds(key, readable_record(key, held.get(key)), readable_record(key, value))
+                self._infer_second_rounds(key, readable_record(key, held.get(key)), readable_record(key, value))
             watch(Space(space), key, held.get(key), value)
             if value is None:
                 held.pop(key, None)
             else:
                 held[key] = value
 
-    def _look_for_second_rounds(self, key: bytes, old: Record | None, new: Record | None) -> None:
+    def _infer_second_rounds(self, key: bytes, old: Record | None, new: Record | None) -> None:
         """Infer the second rounds of puts, which side files do not show. If a sibling disappears from a record while
         `dot` stays, the second round of the put `dot` may have replaced it."""
         if old is None or new is None:
@@ -159,7 +159,7 @@ class Replay:
             number
             for number in self._names
             if (number in replicas and covers(self._knows(number, key), dot))
-            or (not strict and any(covers(clock, dot) for clock in self._hinted(number, key)))
+            or (not strict and any(covers(clock, dot) for clock in self._hinted_clocks(number, key)))
         ]
 
     def _knows(self, number: int, key: bytes) -> VersionVector:
@@ -173,7 +173,7 @@ class Replay:
             clock = self._clocks[key, stored] = known_clock(key, stored)
         return clock
 
-    def _hinted(self, number: int, key: bytes, except_home: int = 0) -> list[VersionVector]:
+    def _hinted_clocks(self, number: int, key: bytes, except_home: int = 0) -> list[VersionVector]:
         hints = self.contents[number][Space.HINTS]
         if not hints:
             return []
@@ -182,7 +182,7 @@ class Replay:
 
     def _other_hints(self, member: int, home: int, key: bytes) -> VersionVector:
         known: VersionVector = {}
-        for clock in self._hinted(member, key, home):
+        for clock in self._hinted_clocks(member, key, home):
             known = join(known, clock)
         return known
 

@@ -29,10 +29,10 @@ from quorate_testing.trials import healing
 from quorate_testing.trials.cluster import NODE_COMMAND, NODES, RealCluster
 from quorate_testing.trials.ground import Skipped, SmallDisk, small_disk
 from quorate_testing.trials.namespaces import Namespaces, namespaces
-from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, Scene
+from quorate_testing.trials.nemesis import LOST_HOST, NEMESES, FaultTarget
 from quorate_testing.trials.registers import RegisterLoad
 from quorate_testing.trials.transactions import TransactionTrial
-from quorate_testing.trials.verdict import judge
+from quorate_testing.trials.verdict import check_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT, Workload
 
 TRANSACTIONS: Final = "transactions"
@@ -154,7 +154,7 @@ async def _run_in_environment(
         report.cycles += 1
         say("under faults", report.cycles)
 
-    scene = Scene(cluster, workload, streams.stream("nemesis"), options.cycles, advance, network, ground.disk)
+    scene = FaultTarget(cluster, workload, streams.stream("nemesis"), options.cycles, advance, network, ground.disk)
     try:
         say("starting nodes", 0)
         await cluster.start_all()
@@ -173,7 +173,7 @@ async def _run_in_environment(
         await cluster.stop_all()
         options.tamper(cluster)
         say("judging", report.cycles)
-        violations, replay = judge(cluster, workload)
+        violations, replay = check_trial(cluster, workload)
         report.violations += violations
         found, report.registers = check_registers(registers.registers)
         report.violations += found

@@ -73,9 +73,9 @@ class Switch:
         # A device that is down, or gone with its namespace, cannot be read.
         with suppress(OSError):
             for _ in range(FRAMES_PER_TURN):
-                self._taken(port, os.read(self._files[port], FRAME_BYTES_MAX))
+                self._on_frame(port, os.read(self._files[port], FRAME_BYTES_MAX))
 
-    def _taken(self, source: int, frame: bytes) -> None:
+    def _on_frame(self, source: int, frame: bytes) -> None:
         self._port_of[frame[_ADDRESS_BYTES : 2 * _ADDRESS_BYTES]] = source
         known = None if frame[0] & _MULTICAST else self._port_of.get(frame[:_ADDRESS_BYTES])
         for target in self._files if known is None else (known,):

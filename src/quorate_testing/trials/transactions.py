@@ -81,7 +81,7 @@ class TransactionTrial:
             await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none", *more)
         await ask(cluster.addresses()[0], cluster.password, "CONFIG", "SET", "as_redis", "yes")
         for scenario in self._scenarios:
-            if not await converse(cluster.addresses()[0], cluster.password, scenario.opening()):
+            if not await converse(cluster.addresses()[0], cluster.password, scenario.set_up()):
                 raise TrialError(f"a healthy cluster failed to write {scenario.keys}")
 
     async def _under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
@@ -119,7 +119,9 @@ class TransactionTrial:
         while self._issuing:
             await asyncio.sleep(rng.exponential(THINK_MEAN_S))
             with suppress(Unavailable):
-                await converse(rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).turn(rng))
+                await converse(
+                    rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).take_turn(rng)
+                )
 
     async def _fault(self, network: Namespaces) -> None:
         """Inject one fault. A node may still be restarting from the previous one."""

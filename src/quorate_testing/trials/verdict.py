@@ -52,7 +52,7 @@ def open_stores(cluster: RealCluster, stack: ExitStack) -> dict[int, Engine]:
     return engines
 
 
-def judge(cluster: RealCluster, workload: Workload) -> tuple[list[Violation], Replay]:
+def check_trial(cluster: RealCluster, workload: Workload) -> tuple[list[Violation], Replay]:
     """Run all checks. The faults must have ended, and the nodes must have exited."""
     with ExitStack() as stack:
         engines = open_stores(cluster, stack)
@@ -69,7 +69,7 @@ def judge(cluster: RealCluster, workload: Workload) -> tuple[list[Violation], Re
             violations += check_store(number, contents[Space.HINTS], hints)
     history = make_history(cluster, workload.writes, workload.answers, replay.observer)
     names = {cluster.locate(bucket, key): bucket for bucket, key in workload.keys}
-    violations += judge_history(cluster, history, names, stores, replay.observer)
+    violations += check_history(cluster, history, names, stores, replay.observer)
     return violations, replay
 
 
@@ -93,7 +93,7 @@ def _size(value: bytes | None) -> str:
     return "nothing" if value is None else f"{len(value)} bytes ending in {value[-8:].hex()}"
 
 
-def judge_history(
+def check_history(
     cluster: RealCluster,
     history: History,
     names: Mapping[bytes, bytes],
@@ -108,7 +108,7 @@ def judge_history(
         replicas = cluster.replicas(stored_key)
         bodies = {number: _body(number, stored_key, held.get(stored_key)) for number, held in stores.items()}
         violations += checkers.check_replicas_equal(stored_key, replicas, bodies)
-        final = readable_record(stored_key, stores[replicas[0]].get(stored_key)) or checkers.NOTHING
+        final = readable_record(stored_key, stores[replicas[0]].get(stored_key)) or checkers.EMPTY_RECORD
         finals[stored_key] = final
         mine = writes.get(stored_key, [])
         violations += checkers.check_no_loss(mine, final, observer, bucket in LAST_WRITE_WINS)

@@ -143,7 +143,7 @@ class Workload:
     async def _run(self, client: Client) -> None:
         try:
             while self._issuing and self.requests < REQUESTS_MAX:
-                await client.act()
+                await client.send_next()
         except Exception as error:
             self._failure = self._failure or error
             self._issuing = False
@@ -210,7 +210,7 @@ class Client:
         if self._calls is not None:
             await self._calls.close()
 
-    async def act(self) -> None:
+    async def send_next(self) -> None:
         """Pause, and then send one request."""
         with_patience = asyncio.wait_for(self.stopped.wait(), self._rng.exponential(THINK_MEAN_S))
         try:

@@ -15,11 +15,11 @@ from rocksdict import WriteBatch
 import quorate
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.rocksdb_logs import disarm, whole_bytes
+from quorate.adapters.storage.rocksdb_logs import disarm_records, whole_bytes
 from quorate.base.errors import StartupError
 from quorate.base.ports import OpenReport, Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.server.cluster.identity import Standing, establish, identify
+from quorate.server.cluster.identity import StartupIdentity, establish, identify
 from quorate.server.cluster.joining import prepare
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Retirement
@@ -75,7 +75,7 @@ def folder() -> Iterator[Path]:
     yield from quick_folder()
 
 
-def begin(path: Path) -> Standing:
+def begin(path: Path) -> StartupIdentity:
     """Do what a starting node does before it opens the store."""
     directory = DataDirectory.open(path)
     try:
@@ -135,7 +135,7 @@ def test_a_waiting_node_keeps_its_identity_or_reports_the_damaged_file(folder: P
         peer_listen=f"127.0.0.1:{port + 2}",
     )
     directory = DataDirectory.open(folder / "n4")
-    directory.stand(Candidate("ca" * 16, "n4"))
+    directory.save_candidate(Candidate("ca" * 16, "n4"))
     whole = directory.candidate_path.read_bytes()
     started = []
     for what, content in damaged(whole, TRIED_MAX):
@@ -471,6 +471,6 @@ def test_an_intact_log_of_many_blocks_is_left_unchanged(folder: Path, sizes: lis
         engine.write([(Space.DATA, b"k", b"\x05" * size)])
     for log in (*(path / "rocksdb").glob("*.log"), *(path / "rocksdb").glob("MANIFEST-*")):
         content = log.read_bytes()
-        assert disarm(log) == [] and log.read_bytes() == content
+        assert disarm_records(log) == [] and log.read_bytes() == content
         assert whole_bytes(log) == len(content)
     engine.close()

@@ -464,7 +464,7 @@ class Moving:
         self.run_on(STEPS_MAX)
         cluster.heal()
         for number, other in combinations(self.write_replicas, 2):
-            while cluster.nodes[number].anti_entropy.exchanging:
+            while cluster.nodes[number].anti_entropy.is_exchanging:
                 cluster.world.run(100)
             exchange(cluster, number, other)
         cluster.world.run(1_000)  # Whoever awaited hints has asked by then whether there are more.

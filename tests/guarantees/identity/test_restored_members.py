@@ -12,9 +12,9 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Witness
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin
-from quorate.metadata.current_ring import HESITATION_MS, NOT_TOLD, WIPED
+from quorate.metadata.current_ring import AWAITING_RING, HESITATION_MS, WIPED
 from quorate.node.admin.peers.known_incarnations import SETTLED_MS
-from quorate.node.common.ring.voter_recovery import PATIENCE_MS
+from quorate.node.common.ring.voter_recovery import VOTER_WAIT_MS
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,
@@ -160,7 +160,7 @@ def test_a_change_right_after_a_power_failure_waits_for_the_votes() -> None:
     for number in (1, 2, 3):
         cluster.join(number)
     cluster.world.run(100)
-    assert cluster.nodes[1].rings.doubted
+    assert cluster.nodes[1].rings.may_be_restored
     assert isinstance(decide(cluster, 1, b"b", ttl="60"), Admin)
 
 
@@ -275,7 +275,7 @@ def test_a_restored_founder_serves_when_the_others_have_connected(machine_restar
     cluster = set_back(machine_restarts)
     cluster.world.run(HESITATION_MS / 2)
     for result in (cluster.get(1, KEY, 1), cluster.put(1, KEY, b"second", w=1)):
-        assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", NOT_TOLD)
+        assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", AWAITING_RING)
     cluster.heal()
     cluster.run_until(lambda: cluster.nodes[1].serves, "it has the newest ring", HESITATION_MS / 4)
     assert cluster.nodes[1].ring() == cluster.nodes[2].ring()
@@ -322,7 +322,7 @@ def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(fo
         if restarted:
             cluster.kill(1)
             cluster.join(1)
-        cluster.world.run(2 * PATIENCE_MS)
+        cluster.world.run(2 * VOTER_WAIT_MS)
         for result in (cluster.get(1, KEYS[0], 1), cluster.put(1, KEYS[0], b"second", w=1)):
             assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", WIPED)
         assert not cluster.nodes[1].reachable(1), "/readyz"

@@ -193,7 +193,7 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
         """As if it could not forward to the first replica."""
         coordinator, request = cluster.nodes[third].coordinator, PutRequest(b"b", b"{k}0", changes=(change,))
         bucket = coordinator.view.bucket(b"b")
-        coordinator._merging.coordinate_put(Put(bucket, request, answers.append, 1_000))
+        coordinator._merging_path.coordinate_put(Put(bucket, request, answers.append, 1_000))
 
     cluster.call(first, on_numbered_key(0, f"{adding('HSET', 'f', fields)}; HINCRBY @ n 8; wait 5"))
     cluster.held = {(second, first): [], (third, first): []}

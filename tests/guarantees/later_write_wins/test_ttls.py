@@ -15,7 +15,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult
-from quorate.node.upkeep.tombstones.rules import collected
+from quorate.node.upkeep.tombstones.rules import after_collection
 from quorate.values.expiry.strings import with_own_expiry
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings
@@ -121,8 +121,8 @@ def test_an_expired_value_does_not_reappear_when_its_expiry_is_forgotten() -> No
     record = Record({1: 1, 2: 1}, [late, given])
     assert live_siblings(record, 999) == [given]
     assert live_siblings(record, 1_000) == []
-    assert collected(record, 1_000) is record
-    assert collected(record, 1_001) is None
+    assert after_collection(record, 1_000) is record
+    assert after_collection(record, 1_001) is None
 
 
 # --- One side changes a string's TTL and replaces the string, while the other side edits it.

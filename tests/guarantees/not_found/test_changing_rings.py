@@ -292,7 +292,9 @@ def test_the_quorums_of_an_empty_bucket_change_quickly() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     for key in RAISED_KEYS:
         cluster.put(1, key, b"of another bucket", bucket=b"full")
-    cluster.run_until(lambda: not any(node.anti_entropy.exchanging for node in cluster.nodes.values()), "repair rests")
+    cluster.run_until(
+        lambda: not any(node.anti_entropy.is_exchanging for node in cluster.nodes.values()), "repair rests"
+    )
     began_ms = cluster.world.now_ms
     done = cluster.call(lambda reply: cluster.nodes[2].set_bucket(b"new", {"n": "2", "conflicts": "lww"}, reply))
     assert isinstance(done, Admin) and done.document["n"] == 2 and "becomes" not in done.document

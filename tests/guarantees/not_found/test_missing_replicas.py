@@ -156,7 +156,7 @@ def test_a_value_written_during_the_outage_is_found_and_can_be_deleted() -> None
     cluster.world.run(60_000)
     assert not any(cluster.hints().values())
     assert [cluster.values(2, key, r=3) for key in keys[30:]] == [[]] * 30
-    assert not cluster.nodes[2].bootstrap.owing, "those who had hints say when they are home"
+    assert not cluster.nodes[2].bootstrap.peers_with_hints, "those who had hints say when they are home"
 
 
 @pytest.mark.slow

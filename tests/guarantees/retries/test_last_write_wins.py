@@ -7,7 +7,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Sibling, decode_record
-from quorate.node.upkeep.tombstones.rules import collected
+from quorate.node.upkeep.tombstones.rules import after_collection
 from quorate.values.requests import PutRequest
 from quorate.values.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of
@@ -91,8 +91,8 @@ def test_the_losing_write_stays_hidden_in_another_kind_of_bucket(conflicts: str)
 def test_the_losing_write_is_collected_like_a_tombstone() -> None:
     cluster = after_a_lost_retry()
     record, now_ms = record_at(cluster, cluster.second, KEY), cluster.ports[cluster.second].wall_ms()
-    assert collected(record, now_ms - 60_000) is record
-    assert [one.value for one in collected(record, now_ms).siblings] == [b"7"]
+    assert after_collection(record, now_ms - 60_000) is record
+    assert [one.value for one in after_collection(record, now_ms).siblings] == [b"7"]
 
 
 def after_a_lost_race() -> TaggedCluster:
@@ -179,5 +179,7 @@ def test_the_losing_write_is_garbage_collected_in_a_key_that_has_elements(
 ) -> None:
     cluster, first, _ = race(winner)
     cluster.call(first, on_numbered_key(0, addition))
-    record = collected(decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS)
+    record = after_collection(
+        decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS
+    )
     assert [sibling.value for sibling in record.siblings] == left

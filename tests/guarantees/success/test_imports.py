@@ -15,7 +15,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.common import retry
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export import importer
 from quorate.cli.import_export.bulk_client import BucketSource
 from quorate.cli.import_export.export_format import Value, read_line, write_line
@@ -159,7 +159,8 @@ ORDERS = list(permutations((1, 2, 3)))
 def exported(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
     async def export() -> list[bytes]:
         return [
-            line async for line in Exporter(BucketSource(access_with(Calls(cluster, (1,))), b"b"), Patience()).lines()
+            line
+            async for line in Exporter(BucketSource(access_with(Calls(cluster, (1,))), b"b"), RetryWindow()).lines()
         ]
 
     rows = dict(map(read_line, asyncio.run(export())))
@@ -253,7 +254,7 @@ def test_the_last_of_several_rows_with_one_key_wins(tmp_path: Path, refused: tup
     sink = LaterIsFaster(refused)
     wanted = Progress("b", "id", fingerprint(io.BytesIO(body)), 0, 0)
     journal = Journal.open(tmp_path / "journal", tmp_path / "rejects", wanted)
-    importer = Importer(JsonRows(io.BytesIO(body), "id"), sink, journal, Patience(1.0), concurrency=32)
+    importer = Importer(JsonRows(io.BytesIO(body), "id"), sink, journal, RetryWindow(1.0), concurrency=32)
     asyncio.run(importer.run())
     assert sink.stored == {b"ann": 59, b"k0": 54, b"k1": 51 if refused else 57}
     rejected = 1 if refused else 0  # Row 58 is not even sent, since row 59 replaces it.

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import importer
 from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
@@ -71,7 +71,7 @@ def import_file(
     journal = Journal.open(folder / "journal", folder / "rejects", wanted)
     rows = ExportRows(io.BytesIO(body))
     rows.bucket_ttl = bucket_ttl
-    asyncio.run(importer.Importer(rows, sink, journal, Patience(), concurrency).run())
+    asyncio.run(importer.Importer(rows, sink, journal, RetryWindow(), concurrency).run())
     return journal.progress
 
 
@@ -99,7 +99,7 @@ class ImportCluster(RedisCluster):
     def export(self) -> bytes:
         async def lines() -> bytes:
             source = BucketSource(access_with(Calls(self, (1, 2))), b"b")
-            return b"".join([line async for line in Exporter(source, Patience()).lines()])
+            return b"".join([line async for line in Exporter(source, RetryWindow()).lines()])
 
         return asyncio.run(lines())
 

@@ -343,7 +343,7 @@ def test_a_full_disk_releases_its_snapshots_but_can_still_be_exported() -> None:
     number = opened(cluster, 1)
     for engine in cluster.engines.values():
         engine.free = 0.001
-    cluster.run_until(lambda: all(node.read_only_mode.has(Cause.DISK_FULL) for node in cluster.nodes.values()))
+    cluster.run_until(lambda: all(node.read_only_mode.has_cause(Cause.DISK_FULL) for node in cluster.nodes.values()))
     later = opened(cluster, 2)
     cluster.world.run(BACKUP_PAUSE_LEASE_MS)
     assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "READ", number))

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from quorate.adapters.transport.roster import MeetingPlaces
+from quorate.adapters.transport.roster import SeedAddresses
 
 PLACES = ["a:1", "b:1", "c:1"]
 
 
 def test_every_second_attempt_tries_the_next_address() -> None:
-    meeting = MeetingPlaces(PLACES)
+    meeting = SeedAddresses(PLACES)
     tried = [meeting.next(1, failures, ()) for failures in range(8)]
     assert tried[::2] == [""] * 4, "the ring may be right"
     assert sorted(tried[1:6:2]) == PLACES and tried[7] == tried[1]
-    assert MeetingPlaces([]).next(1, 1, ()) == ""
+    assert SeedAddresses([]).next(1, 1, ()) == ""
 
 
 def test_addresses_of_connected_members_are_skipped() -> None:
-    meeting = MeetingPlaces(PLACES)
+    meeting = SeedAddresses(PLACES)
     assert {meeting.next(1, failures, ("a:1", "c:1")) for failures in (1, 3, 5)} == {"b:1"}
     assert meeting.next(1, 1, PLACES) == ""
 
 
 def test_the_last_seen_address_of_a_member_is_tried_once() -> None:
-    meeting = MeetingPlaces(PLACES)
+    meeting = SeedAddresses(PLACES)
     meeting.saw(2, "c:1")
     assert [meeting.next(number, 0, ()) for number in (1, 2, 2)] == ["", "c:1", ""]

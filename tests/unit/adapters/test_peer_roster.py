@@ -71,7 +71,7 @@ def test_a_removed_member_is_dropped_from_the_roster_unless_it_is_still_handing_
     made = roster()
     assert made.change(MEMBERS[:1], gone(2, 3), [2]) == [3]
     assert made.peer(2) == MEMBERS[1] and made.admits(MEMBERS[1]) and not made.admits(MEMBERS[2])
-    assert [one.number for one in made.removed] == [3] and sorted(made.expected) == [2]
+    assert [one.number for one in made.removed] == [3] and sorted(made.expected_members) == [2]
     assert made.change(MEMBERS[:1], gone(2, 3), [2]) == []
     assert made.change(MEMBERS[:1], gone(2, 3), []) == [2]
     assert made.peer(2) is None

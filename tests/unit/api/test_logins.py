@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.api.audit import KINDS_MAX, OTHERS, REPEATED_MS, Audit
+from quorate.api.audit import KINDS_MAX, OTHER_USERS, REPEATED_MS, Audit
 from quorate.api.logins import (
     ADDRESSES_MAX,
     DEFAULT,
@@ -280,7 +280,7 @@ def test_the_log_of_a_flood_from_many_addresses_is_bounded_too(caplog: pytest.Lo
         lock_table.check(f"user{number}\n", "guess", f"10.0.{number >> 8}.{number & 255}:1")
     found = lines(caplog)
     assert len(found) == KINDS_MAX + 1
-    assert OTHERS in found[-1]
+    assert OTHER_USERS in found[-1]
     assert not any("\n" in line for line in found)
 
 

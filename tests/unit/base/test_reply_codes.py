@@ -4,7 +4,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.metadata.plans.succession import UNDER_WAY
+from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
 from quorate.metadata.users import NO_ADMIN
 from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH
 from quorate.values.elements.changes import NOT_CONTINUED
@@ -20,7 +20,7 @@ from tests.unit.resp_session import Session
         (f"{FORGOTTEN}; n2: {NOT_CONTINUED}", ReplyCode.COLLECTION_REPLACED),
         (TOO_LARGE_FOR_ONE_VALUE, ReplyCode.COLLECTION_TOO_LARGE),
         (TOO_MUCH, ReplyCode.READ_TOO_LARGE),
-        (f"{UNDER_WAY} p1", ReplyCode.PLAN_IN_PROGRESS),
+        (f"{PLAN_RUNNING_TEXT} p1", ReplyCode.PLAN_IN_PROGRESS),
         (f"user 'ann'{NO_ADMIN}", ReplyCode.NOT_ADMIN),
         ("no such key", None),
     ],

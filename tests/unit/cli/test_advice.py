@@ -15,7 +15,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.plans.removal_advice import removal
-from quorate.node.admin.reports.inspection import AWAY_MS
+from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
 from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
@@ -173,7 +173,7 @@ def test_the_advice_of_status_works_if_nodes_stay_down(size: int, dead: list[int
     cluster = without(size, *dead)
     document = cluster.call(cluster.nodes[1].status).document
     assert document["awaited"] is None, "they may just be restarting"
-    cluster.world.run(AWAY_MS)
+    cluster.world.run(POSSIBLY_LOST_MS)
     found = awaited(cluster)
     assert found["members"] == [f"n{number}" for number in dead]
     follow(cluster, found["remedy"], kind)
@@ -183,7 +183,7 @@ def test_the_advice_of_status_works_if_nodes_stay_down(size: int, dead: list[int
 def test_status_suggests_no_command_for_a_node_that_other_nodes_can_reach() -> None:
     cluster = MembershipCluster(3)
     cluster.cut(1, 3)
-    cluster.world.run(2 * AWAY_MS)
+    cluster.world.run(2 * POSSIBLY_LOST_MS)
     status = cluster.call(cluster.nodes[1].status).document
     assert status["members"][2]["report"]["state"] == "unreachable"
     assert status["awaited"] is None
@@ -224,13 +224,13 @@ def test_the_advice_works_for_an_absent_region_or_one_of_its_nodes() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     cluster.kill(5)
-    cluster.world.run(AWAY_MS + 1_000)
+    cluster.world.run(POSSIBLY_LOST_MS + 1_000)
     assert awaited(cluster)["remedy"].startswith("run `quorate replace n5"), "without it, us has too few nodes"
     refused = refusal(cluster, MembershipChange("leave", "n5", stopped=True))
     assert "only 2 would remain in us" in refused
     cluster.kill(2)
     cluster.kill(8)
-    cluster.world.run(AWAY_MS + 1_000)
+    cluster.world.run(POSSIBLY_LOST_MS + 1_000)
     assert awaited(cluster)["remedy"] == "run `quorate leave --region us --stopped`"
     follow(cluster, awaited(cluster)["remedy"])
     assert [member.region for member in cluster.ring_now().members] == ["eu", "ap"] * 3

@@ -28,7 +28,7 @@ def test_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     queue = CallQueue()
     first, second = joined(loop, queue, 0, 100), joined(loop, queue, 0, 100)
     retry = joined(loop, queue, 0, 100, retry=True)
-    queue.let_in(2, 1)
+    queue.admit_waiting(2, 1)
     assert retry.result() == first.result() == ""
     assert not second.done()
 
@@ -39,15 +39,15 @@ def test_a_call_waits_while_the_queue_moves_and_a_retry_until_its_deadline(loop)
     last = joined(loop, queue, 0, 100)
     for now_ms in range(90, 540, 90):
         retry = joined(loop, queue, now_ms, 50, retry=True)
-        queue.let_in(2, now_ms)
+        queue.admit_waiting(2, now_ms)
         assert retry.done()
         late = joined(loop, queue, now_ms, 50, retry=True)
-        queue.give_up(now_ms + 51)
+        queue.fail_overdue(now_ms + 51)
         assert "too many calls" in late.result()
     assert all(other.result() == "" for other in others)
-    queue.give_up(549)
+    queue.fail_overdue(549)
     assert not last.done()
-    queue.give_up(550)
+    queue.fail_overdue(550)
     assert "too many calls" in last.result()
 
 
@@ -56,10 +56,10 @@ def test_no_call_waits_forever(loop) -> None:
     last = joined(loop, queue, 0, 1_000)
     for now_ms in range(0, CALL_WAITING_MAX_MS, 500):
         queue.moved_ms = now_ms
-        queue.give_up(now_ms)
+        queue.fail_overdue(now_ms)
         assert not last.done()
     queue.moved_ms = CALL_WAITING_MAX_MS
-    queue.give_up(CALL_WAITING_MAX_MS)
+    queue.fail_overdue(CALL_WAITING_MAX_MS)
     assert last.done()
     assert not queue.calls
 
@@ -68,9 +68,9 @@ def test_cancelled_calls_do_not_occupy_the_queue(loop) -> None:
     queue = CallQueue()
     cancelled, other = joined(loop, queue, 0, 10), joined(loop, queue, 0, 100)
     cancelled.cancel()
-    queue.give_up(10)
+    queue.fail_overdue(10)
     assert len(queue.calls) == 1
-    queue.let_in(1, 20)
+    queue.admit_waiting(1, 20)
     assert other.done()
 
 

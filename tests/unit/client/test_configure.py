@@ -13,7 +13,7 @@ from quorate.base.errors import Unavailable
 from quorate.base.limits import REQUEST_TIMEOUT_DEFAULT_MS
 from quorate.client import synchronous
 from quorate.client.wire.protocol import Command
-from quorate.node.admin.buckets.bucket_changes import CONFIRMATION_MS_MIN, CONVERSION_PATIENCE_MS, PATIENCE_MS
+from quorate.node.admin.buckets.bucket_changes import CONFIRMATION_MS_MIN, CONVERSION_WAIT_MS, PLAN_WAIT_MS
 from tests.unit.client.examples import ring_of, router_of
 
 CHANGING = {"conflicts": "siblings", "becomes": {"conflicts": "none"}}
@@ -78,11 +78,11 @@ def test_configure_allows_its_single_attempt_more_time_than_the_node_waits() -> 
     router, attempts_ms = router_of(ring_of([1, 2, 3])), []
 
     def execute(command: Command, timeout_ms: float) -> bytes:
-        attempts_ms.append(router.attempt_ms(router.everyone()[0], command, timeout_ms, timeout_ms, 0))
+        attempts_ms.append(router.attempt_ms(router.all_nodes()[0], command, timeout_ms, timeout_ms, 0))
         return b'{"conflicts": "none"}'
 
     bucket_with(execute).configure(conflicts="none")
-    assert attempts_ms[0] > PATIENCE_MS + CONVERSION_PATIENCE_MS + CONFIRMATION_MS_MIN
+    assert attempts_ms[0] > PLAN_WAIT_MS + CONVERSION_WAIT_MS + CONFIRMATION_MS_MIN
 
 
 def test_configure_reports_an_aborted_change() -> None:

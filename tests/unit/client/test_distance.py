@@ -158,4 +158,8 @@ def test_probes_wait_longer_in_case_the_node_is_distant() -> None:
 def test_measured_distances_carry_over_to_another_event_loop_or_process() -> None:
     router = far_router()
     next(iter(router.nodes.values())).distance_ms = 7.0
-    assert [node.distance_ms for node in router.renewed().nodes.values()] == [7.0, ROUND_TRIP_MS, ROUND_TRIP_MS]
+    assert [node.distance_ms for node in router.unconnected_copy().nodes.values()] == [
+        7.0,
+        ROUND_TRIP_MS,
+        ROUND_TRIP_MS,
+    ]

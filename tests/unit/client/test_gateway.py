@@ -39,7 +39,7 @@ def test_the_client_uses_the_gateway_only_while_no_member_answers() -> None:
     assert router.pick(replicas, [seed]) in replicas, "and the members if it fails"
     seed.suspect(0.0)
     assert router.pick(replicas) is seed, "it has answered before, and they have not"
-    replicas[1].probed()
+    replicas[1].on_probe_reply()
     assert router.pick(replicas) is replicas[1]
     replicas[1].suspect(0.0)
     assert router.pick(replicas) is seed
@@ -48,7 +48,7 @@ def test_the_client_uses_the_gateway_only_while_no_member_answers() -> None:
 def test_a_member_that_is_down_for_a_moment_needs_no_gateway() -> None:
     router, _ = behind_gateway(3)
     for node in router.nodes.values():
-        node.probed()
+        node.on_probe_reply()
     first, *others = replicas = router.replicas(b"b", 0)
     router.failed(first, REFUSED, 1.0, 0.0)
     assert router.pick(replicas) in others
@@ -67,13 +67,13 @@ def test_unreachable_addresses_are_probed_one_at_a_time_in_rotation() -> None:
     assert set(probed[:50]) == set(router.nodes)
     assert len([address for address in probed[-100:] if address == probed[-1]]) == 2
     assert len(probed) < 50 * 6 + 200_000 / RECONNECT_DELAY_MAX_MS
-    next(iter(router.nodes.values())).probed()
+    next(iter(router.nodes.values())).on_probe_reply()
     assert len(router.due_probes(now + RECONNECT_DELAY_MAX_MS)) == 49, "once one answers, the others may as well"
 
 
 def test_a_forked_client_has_the_same_gateway() -> None:
     router, _ = behind_gateway(2)
-    child = router.renewed()
+    child = router.unconnected_copy()
     found = child.pick(child.replicas(b"b", 0))
     assert found is not None and found is child.gateway is not router.gateway
     assert found.address == "localhost:9"

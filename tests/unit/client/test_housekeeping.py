@@ -71,7 +71,7 @@ def test_a_seed_known_by_another_address_is_the_gateway_until_a_member_answers()
     assert to_close == ["localhost:7402"]
     _, to_close = learn(router, seeds, {"localhost:7402": ring_of([1], version=2)})
     assert to_close == ["localhost:7401"], "another seed takes its place"
-    router.nodes["10.0.0.1:7401"].probed()
+    router.nodes["10.0.0.1:7401"].on_probe_reply()
     _, to_close = learn(router, seeds, {"10.0.0.1:7401": None})
     assert "localhost:7402" in to_close and router.gateway is None
 

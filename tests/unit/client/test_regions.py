@@ -82,7 +82,7 @@ def test_other_regions_are_tried_nearest_first_when_the_clients_own_does_not_ans
     for node in asked[:3]:
         node.suspect(0.0)
     assert region_of(router, router.choose(b"b", put())) == "us"
-    asked[1].probed()
+    asked[1].on_probe_reply()
     assert router.choose(b"b", put()) is asked[1], "and back once the own region answers"
 
 
@@ -111,7 +111,7 @@ def test_a_client_stays_in_its_region_unless_another_is_much_nearer() -> None:
 
 
 def test_the_chosen_region_carries_over_to_another_event_loop_or_process() -> None:
-    router = measured_router(distances_ms={"eu": 80.0, "us": 2.0, "ap": 300.0}).renewed()
+    router = measured_router(distances_ms={"eu": 80.0, "us": 2.0, "ap": 300.0}).unconnected_copy()
     assert router.regions.own == "us"
     assert {region_of(router, node) for node in router.replicas(b"b", 0)} == {"us"}
     router.set_buckets({b"together": Placement(3, conflicts="none", regions="eu,us,ap")})

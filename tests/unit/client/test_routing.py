@@ -123,7 +123,7 @@ def test_a_suspected_node_is_avoided_until_it_answers_a_probe() -> None:
     assert router.due_probes(0.0) == []
     assert router.due_probes(10_000.0) == [replicas[0]]
     assert router.due_probes(10_000.0) == [], "a probe has a backoff of its own"
-    replicas[0].probed()
+    replicas[0].on_probe_reply()
     assert not replicas[0].suspected
 
 

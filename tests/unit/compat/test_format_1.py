@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from quorate.base.errors import NewerFormat
-from quorate.cli.import_export.export_format import Value, marked, write_line
+from quorate.cli.import_export.export_format import Value, with_format_marker, write_line
 from quorate.cli.import_export.journal import Journal, Progress, fingerprint
 from quorate.cli.import_export.rows import open_rows
 from quorate.compat.format_1.records import converted_record
@@ -167,7 +167,7 @@ OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'
     [
         (b'{"key":"j","content_type":"application/json","value":{"a":[1,2]}}\n', False),
         (b'{"key_base64":"/w==","siblings":[{"content_type":"a/b","value_base64":"/w=="}]}\r\n', False),
-        (marked(OLD_LINE), True),
+        (with_format_marker(OLD_LINE), True),
         (write_line(b"b", [Value(b"x", "text/plain", 0), Value(b"y", "text/plain", 1_000)]), True),
         (write_line(b"b", [Value(b"x", "", 0)]), True),
         (write_line(b"b", [Value(b'{"a": 1}', "application/json", 0)]), True),

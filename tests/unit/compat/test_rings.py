@@ -14,7 +14,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import ClusterMetadata, following, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, encode_successor, of_value, to_value
 from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
 from quorate.metadata.paxos.protocol import Accepted, Ballot, RingValue
 from quorate.metadata.placement.create import create_ring
@@ -95,7 +95,7 @@ def test_a_ring_that_a_majority_had_accepted_is_decided():
     base = ledger_of(cluster, 1).ring
     metadata = of_value(base)
     buckets = metadata.buckets.changed(b"b", {"ttl": "5"})
-    proposed = following(base, replace(metadata, ring=replace(metadata.ring, version=2), buckets=buckets), 0)
+    proposed = encode_successor(base, replace(metadata, ring=replace(metadata.ring, version=2), buckets=buckets), 0)
     for number in (2, 3):
         cluster.kill(number)
         vote = Accepted(Ballot(1, 2), proposed)

@@ -12,7 +12,7 @@ from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.plans.plan import plan_join, plan_leave, plan_replace, plan_weight, start
-from quorate.metadata.workers import by_host, called, split_worker_name, worker_name
+from quorate.metadata.workers import by_host, nodes_named, split_worker_name, worker_name
 from tests.unit.dynamo.ring.staged_rings import through
 from tests.unit.small_cluster import member
 
@@ -52,13 +52,13 @@ def test_names_of_workers_are_distinguished_from_other_names(name: str, parts: t
 
 def test_the_common_prefix_of_its_workers_names_a_host() -> None:
     everybody = [worker(1, "n1", 10), worker(2, "n1", 2), worker(3, "n2", 1), member(4)]
-    assert [one.number for one in called(everybody, "n1")] == [2, 1], "in the order of their indices"
-    assert [one.number for one in called(everybody, "n1.10")] == [1]
-    assert [one.number for one in called(everybody, "n4")] == [4]
-    assert [one.number for one in called(everybody, member(3).id)] == [3]
-    assert called(everybody, "n3") == []
+    assert [one.number for one in nodes_named(everybody, "n1")] == [2, 1], "in the order of their indices"
+    assert [one.number for one in nodes_named(everybody, "n1.10")] == [1]
+    assert [one.number for one in nodes_named(everybody, "n4")] == [4]
+    assert [one.number for one in nodes_named(everybody, member(3).id)] == [3]
+    assert nodes_named(everybody, "n3") == []
     same = msgspec.structs.replace(member(5), name="n1")
-    assert called([*everybody, same], "n1") == [same], "a node's own name comes first"
+    assert nodes_named([*everybody, same], "n1") == [same], "a node's own name comes first"
 
 
 def test_a_name_may_be_given_without_its_domain() -> None:
@@ -66,18 +66,18 @@ def test_a_name_may_be_given_without_its_domain() -> None:
     names = ["db-1.x.org", "db-10.x.org", "db-2.x.org", "db-2.y.org"]
     everybody = [msgspec.structs.replace(member(number), name=name) for number, name in enumerate(names, start=1)]
     everybody += [worker(8, "big.x.org", 2), worker(9, "big.x.org", 1)]
-    assert [one.number for one in called(everybody, "db-1")] == [1]
-    assert [one.number for one in called(everybody, "db-2.y")] == [4]
-    assert [one.number for one in called(everybody, "big")] == [9, 8]
-    assert called(everybody, "db") == called(everybody, "db-1.") == []
+    assert [one.number for one in nodes_named(everybody, "db-1")] == [1]
+    assert [one.number for one in nodes_named(everybody, "db-2.y")] == [4]
+    assert [one.number for one in nodes_named(everybody, "big")] == [9, 8]
+    assert nodes_named(everybody, "db") == nodes_named(everybody, "db-1.") == []
     with pytest.raises(CallerError, match="'db-2' is short for db-2"):
-        called(everybody, "db-2")
+        nodes_named(everybody, "db-2")
 
 
 def test_members_on_different_hosts_are_never_mistaken_for_workers_of_one() -> None:
     strangers = [worker(1, "10.0.0", 1), msgspec.structs.replace(worker(2, "10.0.0", 2), host="elsewhere")]
     with pytest.raises(CallerError, match=r"10\.0\.0\.1, 10\.0\.0\.2 are on different hosts"):
-        called(strangers, "10.0.0")
+        nodes_named(strangers, "10.0.0")
     assert [name for name, _ in by_host(strangers, lambda one: (one.name, one.host))] == ["10.0.0.1", "10.0.0.2"]
 
 

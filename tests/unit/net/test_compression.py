@@ -10,7 +10,7 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.dynamo.gossip.messages import Probe
 from quorate.net.codec import encode_messages
-from quorate.net.compression import COMPRESSED, Compressor, expanded
+from quorate.net.compression import COMPRESSED, Compressor, decompress
 from quorate.net.framing import BODY_BYTES_MAX
 from quorate.node.messages import CODEC
 
@@ -19,8 +19,8 @@ def test_compressible_frames_are_compressed_and_restored() -> None:
     body = encode_messages([Probe(number) for number in range(1_000)])
     small = Compressor().shrink(body)
     assert small[0] == COMPRESSED and len(small) < len(body) / 2
-    assert expanded(small) == body
-    assert expanded(memoryview(small)) == body
+    assert decompress(small) == body
+    assert decompress(memoryview(small)) == body
 
 
 def test_no_list_of_messages_is_mistaken_for_a_compressed_one() -> None:
@@ -41,10 +41,10 @@ def test_small_and_random_bodies_are_sent_uncompressed() -> None:
 @pytest.mark.parametrize("cut", [1, 5, -1])
 def test_a_damaged_frame_closes_the_senders_connection(cut: int) -> None:
     with pytest.raises(PeerError):
-        expanded(zlib.compress(b"a" * 1_000, 1)[:cut])
+        decompress(zlib.compress(b"a" * 1_000, 1)[:cut])
 
 
 @pytest.mark.slow
 def test_a_frame_that_would_be_too_large_is_not_expanded() -> None:
     with pytest.raises(PeerError, match="too large"):
-        expanded(zlib.compress(bytes(BODY_BYTES_MAX + 1), 1))
+        decompress(zlib.compress(bytes(BODY_BYTES_MAX + 1), 1))

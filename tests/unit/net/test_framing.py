@@ -61,7 +61,7 @@ def test_frames_are_parsed_the_same_however_the_stream_is_split(sizes: list[int]
         at, turn = min(at + size, len(stream)), turn + 1
         assert len(got) == sum(1 for end in ends if end <= at), "a frame is delivered as soon as it is complete"
     assert got == [(float(index), body) for index, body in enumerate(bodies)]
-    assert len(reader._held) == 0
+    assert len(reader._partial_frame) == 0
 
 
 def _frame_ends(bodies: list[bytes]) -> list[int]:
@@ -148,7 +148,7 @@ def test_a_large_frame_is_not_copied_again_and_again() -> None:
     finally:
         tracemalloc.stop()
     assert frames == 1 and peak < 20 * MIB
-    assert len(reader._held) == 0
+    assert len(reader._partial_frame) == 0
 
 
 # Age.

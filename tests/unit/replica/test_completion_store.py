@@ -41,10 +41,10 @@ def test_completion_records_are_stored_in_their_released_form() -> None:
 def test_stored_completion_records_are_read() -> None:
     cluster = restarted_with(STORED)
     store = cluster.nodes[1].storage.completions
-    assert store.about(KEY, {b"sjob"}, 0) == RECEIPTS and store.complete_since_ms < cluster.world.now_ms - 5_000
+    assert store.records_about(KEY, {b"sjob"}, 0) == RECEIPTS and store.complete_since_ms < cluster.world.now_ms - 5_000
 
 
 def test_a_damaged_row_makes_the_completion_records_incomplete() -> None:
     cluster = restarted_with(STORED[:-1] + b"\x00")
     store = cluster.nodes[1].storage.completions
-    assert store.about(KEY, {b"sjob"}, 0) == [] and store.complete_since_ms > cluster.world.now_ms - 5_000
+    assert store.records_about(KEY, {b"sjob"}, 0) == [] and store.complete_since_ms > cluster.world.now_ms - 5_000

@@ -82,7 +82,7 @@ class LoopScheduler:
         """The callbacks to run in the next iteration of the event loop."""
         self._timers: list[_Timer] = []
         self._cancelled = 0
-        self._made = 0
+        self._timers_created = 0
         self._wake_up: asyncio.TimerHandle | None = None
         self._wake_up_at = 0.0
         self._closed = False
@@ -126,8 +126,8 @@ class LoopScheduler:
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> _Timer:
         deadline = monotonic() + max(delay_ms, 0.0) / 1000.0
-        timer = _Timer(self, deadline, self._made, callback)
-        self._made += 1
+        timer = _Timer(self, deadline, self._timers_created, callback)
+        self._timers_created += 1
         if self._closed:
             timer.callback = None
             return timer
@@ -164,7 +164,7 @@ class LoopScheduler:
 
     def _on_wake_up(self) -> None:
         self._wake_up = None
-        now, made_before = monotonic(), self._made
+        now, made_before = monotonic(), self._timers_created
         try:
             while self._timers:
                 timer = self._timers[0]

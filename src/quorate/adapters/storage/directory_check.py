@@ -30,13 +30,13 @@ class Presence:
     def __init__(self, directory: Path, database: Path) -> None:
         self._directory = directory
         self._current = database / "CURRENT"
-        self._places = {path: _place(path) for path in (directory, database)}
+        self._inodes = {path: _inode_of(path) for path in (directory, database)}
 
     def check(self, files: bool = True) -> None:
         """Raise `StorageError` if a directory is gone, replaced or read-only. With `files`, also check the store's
         files."""
         try:
-            replaced = any(_place(path) != place for path, place in self._places.items())
+            replaced = any(_inode_of(path) != place for path, place in self._inodes.items())
             if files:
                 self._current.stat()
             writable = not os.statvfs(self._directory).f_flag & os.ST_RDONLY
@@ -54,7 +54,7 @@ class Presence:
             )
 
 
-def _place(path: Path) -> tuple[int, int]:
+def _inode_of(path: Path) -> tuple[int, int]:
     found = path.stat()
     return found.st_dev, found.st_ino
 

@@ -66,12 +66,12 @@ class HighWaterMarkFile:
         self._manifest_descriptor = os.open(manifest, os.O_RDONLY | os.O_CLOEXEC)
         file = high_water_mark_file(self._directory)
         if not file.exists():
-            _forget_the_gone()
+            _remove_marks_of_deleted_stores()
         try:
             self._file = MemoryFile(file)
             self._file.write(os.fsencode(self._directory.resolve()), _NUMBERS_BYTES)
         except OSError:
-            self._give_up()
+            self._remove_after_failure()
         self.advance(sequence)
 
     def advance(self, sequence: int) -> None:
@@ -83,7 +83,7 @@ class HighWaterMarkFile:
             body = _BODY.pack(self._incarnation, sequence, self._manifest, manifest_bytes)
             self._file.write(body + _CHECK.pack(xxh3_64_intdigest(body)), 0)
         except OSError:
-            self._give_up()
+            self._remove_after_failure()
 
     def close(self) -> None:
         """Close the file, and keep it for the next start. Safe to call twice."""
@@ -93,7 +93,7 @@ class HighWaterMarkFile:
             os.close(self._manifest_descriptor)
         self._file, self._manifest_descriptor = None, -1
 
-    def _give_up(self) -> None:
+    def _remove_after_failure(self) -> None:
         """Remove the file after a failed update, because an outdated mark would hide the loss of later writes."""
         self.close()
         with contextlib.suppress(OSError):
@@ -123,7 +123,7 @@ def _prefix() -> str:
     return f"quorate-{os.getuid()}-"
 
 
-def _forget_the_gone() -> None:
+def _remove_marks_of_deleted_stores() -> None:
     """Remove the high-water marks of deleted stores, which would otherwise use memory until the next reboot."""
     with contextlib.suppress(OSError):
         files = list(MEMORY.glob(f"{_prefix()}*"))

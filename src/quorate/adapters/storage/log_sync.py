@@ -43,7 +43,7 @@ class LogSyncer:
         self._on_failure = on_failure
         self._deliver = deliver
         self._requests: SimpleQueue[Done | None] = SimpleQueue()
-        self._unanswered = 0
+        self._pending_syncs = 0
         self._failure: StorageError | None = None
         self.syncs = 0
         """The number of syncs so far. One sync can serve many requests."""
@@ -55,11 +55,11 @@ class LogSyncer:
 
         Raises `StorageError` if too many requests are waiting, which means that the disk hangs.
         """
-        if self._unanswered >= IN_FLIGHT_REQUESTS_MAX:
+        if self._pending_syncs >= IN_FLIGHT_REQUESTS_MAX:
             raise StorageError(
-                f"{self._unanswered} syncs are waiting for the disk: check the kernel's log, then restart the node"
+                f"{self._pending_syncs} syncs are waiting for the disk: check the kernel's log, then restart the node"
             )
-        self._unanswered += 1
+        self._pending_syncs += 1
         self._requests.put(done)
 
     def fail(self, error: StorageError) -> None:
@@ -67,7 +67,7 @@ class LogSyncer:
         if self._failure is None:
             self._failure = error
             self._requests.put(lambda _: None)  # This only wakes up the thread.
-            self._unanswered += 1
+            self._pending_syncs += 1
 
     def stop(self) -> bool:
         """Answer the waiting requests, and end the thread. Return False if the thread is stuck on a hanging disk."""
@@ -85,7 +85,7 @@ class LogSyncer:
                     told = True
                     self._on_failure(failure)
                 try:
-                    self._deliver(partial(self._answer, group, failure))
+                    self._deliver(partial(self._complete_requests, group, failure))
                 except RuntimeError:
                     return  # The event loop is closed, so no request is waiting for the result.
             if last:
@@ -112,7 +112,7 @@ class LogSyncer:
                 self._failure = error
         return self._failure
 
-    def _answer(self, group: list[Done], failure: StorageError | None) -> None:
-        self._unanswered -= len(group)
+    def _complete_requests(self, group: list[Done], failure: StorageError | None) -> None:
+        self._pending_syncs -= len(group)
         for done in group:
             done(failure)

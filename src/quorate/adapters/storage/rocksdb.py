@@ -39,10 +39,10 @@ from quorate.adapters.storage.rocksdb_options import (
     PINNED_BUFFERS_MAX,
     STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
-    bulk_reading,
+    bulk_read_options,
     lower_background_priority,
     open_files_max,
-    purging,
+    purge_options,
 )
 from quorate.adapters.storage.rocksdb_reads import SLOW_READS, WAIT_MIN_S, RocksDbReads
 from quorate.adapters.storage.rocksdb_scan import RocksDbPin, RocksDbScan
@@ -153,7 +153,7 @@ class RocksDbEngine:
         return self._scan(space, start, end, reverse, ReadOptions())
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return self._scan(space, start, end, False, bulk_reading(caches))
+        return self._scan(space, start, end, False, bulk_read_options(caches))
 
     def _scan(
         self, space: Space, start: bytes, end: bytes, reverse: bool, options: ReadOptions
@@ -265,7 +265,7 @@ class RocksDbEngine:
         """Erase replaced and deleted values of `space` from the disk, such as former secrets. Blocks."""
         try:
             flush_idle(self._families[space])
-            compact_range(self._families, space, None, None, purging())
+            compact_range(self._families, space, None, None, purge_options())
         except Exception as error:
             self._note_damage(error)
             raise write_error(self._path, error) from error

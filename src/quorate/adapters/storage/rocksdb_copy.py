@@ -24,7 +24,7 @@ from typing import Final
 from rocksdict import Rdict
 
 from quorate.adapters.storage.rocksdb_open import manifest_of
-from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, options_for, purging
+from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, options_for, purge_options
 from quorate.adapters.storage.snapshot import SETTINGS_NAME, Snapshot
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
@@ -110,7 +110,7 @@ def _forget_cluster(copy: Path) -> list[str]:
     meta = database.get_column_family(FAMILY_NAMES[Space.META])
     meta.delete_range(b"", b"\xff")  # Use one range deletion, because indexes have a row for every record.
     meta.flush()
-    meta.compact_range(None, None, purging())
+    meta.compact_range(None, None, purge_options())
     tables = sorted(Path(file["name"]).name for file in database.live_files())
     meta.close()
     database.close()

@@ -18,7 +18,7 @@ from rocksdict import DBRecoveryMode, Options, Rdict
 
 from quorate.adapters.storage.failures import is_corruption, is_lock, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm, whole_bytes
+from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm_records, whole_bytes
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, SALVAGING_RECOVERY, STRICT_RECOVERY, options_for
 from quorate.base.errors import DamagedStore, NewerFormat
 
@@ -102,7 +102,7 @@ def _refuse_without_current(directory: Path) -> None:
 def _disarm_logs(directory: Path) -> None:
     """Fix log records at which RocksDB's reader would hang (see `rocksdb_logs`)."""
     for file in sorted([*directory.glob("*.log"), *directory.glob("MANIFEST-*")]):
-        for offset in disarm(file):
+        for offset in disarm_records(file):
             log.warning("the type of the record at %d in %s was damaged; its checksum decides over it", offset, file)
 
 

@@ -142,7 +142,7 @@ def open_files_max() -> int:
     return allow_open_files(4 * OPEN_TABLES_MAX) // 4
 
 
-def bulk_reading(caches: bool) -> ReadOptions:
+def bulk_read_options(caches: bool) -> ReadOptions:
     """Return options for a scan of a long range."""
     options = ReadOptions()
     options.set_readahead_size(_READAHEAD_BYTES)
@@ -150,7 +150,7 @@ def bulk_reading(caches: bool) -> ReadOptions:
     return options
 
 
-def purging() -> CompactOptions:
+def purge_options() -> CompactOptions:
     """Return options for a compaction that rewrites every table, so that no replaced or deleted value remains."""
     options = CompactOptions()
     options.set_bottommost_level_compaction(BottommostLevelCompaction.force())

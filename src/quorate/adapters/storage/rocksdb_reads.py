@@ -50,8 +50,8 @@ class RocksDbReads:
         self._next_sample_s = 0.0
         self._threads: list[threading.Thread] = []
         self._tasks: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._warming = 0
-        self._warmed: deque[tuple[Row, Callable[[Row], None]]] = deque()
+        self._prefetches_in_flight = 0
+        self._prefetched_rows: deque[tuple[Row, Callable[[Row], None]]] = deque()
         self._is_report_due = self._has_stopped = False
 
     # --- The speed of the disk ---
@@ -98,7 +98,7 @@ class RocksDbReads:
     # --- Threads ---
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
-        self._warming += 1
+        self._prefetches_in_flight += 1
         self._submit(partial(self._warm, row, done))
 
     def open_tables(self, keys: list[bytes]) -> None:
@@ -122,12 +122,12 @@ class RocksDbReads:
 
     def _submit(self, task: Callable[[], None]) -> None:
         self._tasks.put(task)
-        if len(self._threads) < min(self._warming + 1, READ_THREADS_MAX):
-            thread = threading.Thread(target=self._work, name="quorate-read", daemon=True)
+        if len(self._threads) < min(self._prefetches_in_flight + 1, READ_THREADS_MAX):
+            thread = threading.Thread(target=self._run_worker, name="quorate-read", daemon=True)
             thread.start()
             self._threads.append(thread)
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         while not self._has_stopped:
             self._tasks.get()()
 
@@ -138,7 +138,7 @@ class RocksDbReads:
 
     def _warm(self, row: Row, done: Callable[[Row], None]) -> None:
         self._read(row[0], [row[1]])
-        self._warmed.append((row, done))
+        self._prefetched_rows.append((row, done))
         if not self._is_report_due:
             self._is_report_due = True
             with suppress(RuntimeError):  # The event loop is closed, so no request is waiting.
@@ -146,7 +146,7 @@ class RocksDbReads:
 
     def _report(self) -> None:
         self._is_report_due = False
-        while self._warmed and not self._has_stopped:
-            row, done = self._warmed.popleft()
-            self._warming -= 1
+        while self._prefetched_rows and not self._has_stopped:
+            row, done = self._prefetched_rows.popleft()
+            self._prefetches_in_flight -= 1
             done(row)

@@ -14,13 +14,13 @@ from time import monotonic
 from rocksdict import Rdict, RdictIter, ReadOptions
 
 from quorate.adapters.storage.failures import read_error
-from quorate.adapters.storage.rocksdb_options import bulk_reading
+from quorate.adapters.storage.rocksdb_options import bulk_read_options
 from quorate.adapters.storage.rocksdb_reads import WAIT_MIN_S
 from quorate.base.errors import StorageError
 from quorate.base.ports import DiskReads
 
 
-def _timed(reads: DiskReads | None, move: Callable[[], None]) -> None:
+def _move_and_time(reads: DiskReads | None, move: Callable[[], None]) -> None:
     """Move an iterator, and account for any wait for the disk."""
     began_s = monotonic()
     move()
@@ -67,7 +67,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         self._closed_early = False
         iterator = family.iter(options)
         self._iterator: RdictIter | None = iterator
-        _timed(reads, iterator.seek_to_last if reverse else partial(iterator.seek, start))
+        _move_and_time(reads, iterator.seek_to_last if reverse else partial(iterator.seek, start))
         self._reverse = reverse
 
     def __next__(self) -> tuple[bytes, bytes]:
@@ -79,10 +79,10 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         if iterator.valid():
             pair = (iterator.key(), iterator.value())
             if not self._reverse:
-                _timed(self._reads, iterator.next)
+                _move_and_time(self._reads, iterator.next)
                 return pair
             if pair[0] >= self._start:
-                _timed(self._reads, iterator.prev)
+                _move_and_time(self._reads, iterator.prev)
                 return pair
         self._iterator = None
         failure: StorageError | None = None
@@ -110,17 +110,17 @@ class RocksDbPin:
 
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: DiskReads) -> None:
         self._reads = reads
-        self._iterator: RdictIter | None = family.iter(bulk_reading(caches=True))
+        self._iterator: RdictIter | None = family.iter(bulk_read_options(caches=True))
         self._failed = failed
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        _timed(self._reads, partial(self._open().seek, start))
+        _move_and_time(self._reads, partial(self._open().seek, start))
         while self._open().valid():
             key = self._open().key()
             if key >= end:
                 return
             yield key, self._open().value()
-            _timed(self._reads, self._open().next)
+            _move_and_time(self._reads, self._open().next)
         try:
             self._open().status()
         except Exception as error:

@@ -44,7 +44,7 @@ class RocksDbSpace:
         self._families = families
 
     def usage(self) -> Usage:
-        with self._reported():
+        with self._as_storage_errors():
             data, hints = (self._families()[space] for space in (Space.DATA, Space.HINTS))
             tables = data.live_files()  # This lists the tables of all column families.
 
@@ -63,7 +63,7 @@ class RocksDbSpace:
     def room(self) -> Room:
         """Return the disk's free space and RocksDB's need for it. Unlike the other methods, it is safe on the event
         loop."""
-        with self._reported():
+        with self._as_storage_errors():
             disk = shutil.disk_usage(self._path)
             memory_bytes = self._total("rocksdb.cur-size-all-mem-tables")
             return Room(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
@@ -79,14 +79,14 @@ class RocksDbSpace:
 
     def flush(self, records_too: bool = True) -> None:
         """Write memtables to tables. A log file stays until every family has flushed what it wrote there."""
-        with self._reported():
+        with self._as_storage_errors():
             for space, family in enumerate(self._families()):
                 if records_too or space != Space.DATA:
                     flush_busy(family, FLUSH_TIMEOUT_S)
 
     def slices(self) -> list[Slice]:
         """Return key ranges that together cover all column families, each with about one table of data."""
-        with self._reported():
+        with self._as_storage_errors():
             families = self._families()
             tables = families[Space.DATA].live_files()
         deepest = max([1, *(table["level"] for table in tables)])
@@ -100,7 +100,7 @@ class RocksDbSpace:
         options.set_exclusive_manual_compaction(False)
         # Otherwise RocksDB may move a table to the last level without rewriting it, and keep its deleted values.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-        with self._reported():
+        with self._as_storage_errors():
             needed_bytes = self._merged_bytes(SLICE_FREE_BYTES)
             if shutil.disk_usage(self._path).free < needed_bytes:
                 raise StorageError(f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}")
@@ -111,7 +111,7 @@ class RocksDbSpace:
             compact_range(self._families(), space, first, last, options)
 
     @contextlib.contextmanager
-    def _reported(self) -> Iterator[None]:
+    def _as_storage_errors(self) -> Iterator[None]:
         try:
             yield
         except StorageError:

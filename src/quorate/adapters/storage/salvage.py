@@ -98,7 +98,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
         note_lost_writes(store)
     gaps: list[Gap] = []
     try:
-        with closing(_opened(store)) as snapshot:
+        with closing(_open_snapshot(store)) as snapshot:
             check(snapshot)
             count = _copy(snapshot, new, gaps.append)
         _set_aside(store, gaps)
@@ -126,7 +126,7 @@ def kept_gaps(store: Path) -> list[Gap]:
     return found
 
 
-def _opened(store: Path) -> Snapshot:
+def _open_snapshot(store: Path) -> Snapshot:
     database = store / DATABASE_NAME
     if not _manifest_lacks_tables(store):
         with suppress(StorageError):

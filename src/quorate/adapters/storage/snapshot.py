@@ -18,7 +18,7 @@ from rocksdict import AccessType, Options, Rdict
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.high_water_mark import manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm
+from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm_records
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
@@ -164,6 +164,6 @@ def _link(directory: Path, links: Path) -> None:
         if file.name in (SETTINGS_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
             continue  # RocksDB or its binding would overwrite this file through the link.
         if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
-            disarm(shutil.copyfile(file, links / file.name))
+            disarm_records(shutil.copyfile(file, links / file.name))
         else:
             (links / file.name).symlink_to(file.absolute())

@@ -74,7 +74,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
 
 
 @asynccontextmanager
-async def answering(
+async def answer_candidates(
     address: str, candidacy: Candidacy, secret: bytes, on_asked: Callable[[Candidacy], None], tls: PeerTls
 ) -> AsyncIterator[None]:
     """Listen at `address`, and answer other candidates with `candidacy`. `on_asked` is called with each of theirs.
@@ -185,7 +185,7 @@ class _Link:
         self._reader = reader
         self._writer = writer
         self._frames = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
-        self._arrived: list[bytes] = []
+        self._received_frames: list[bytes] = []
 
     def write(self, body: bytes) -> None:
         self._writer.write(frame_header(len(body), time.monotonic() * 1000) + body)
@@ -195,12 +195,12 @@ class _Link:
         self._frames.limit_bytes = FRAME_BYTES_MAX
 
     async def frame(self) -> bytes:
-        while not self._arrived:
+        while not self._received_frames:
             chunk = await self._reader.read(_CHUNK_BYTES)
             if not chunk:
                 raise ConnectionResetError("the member closed the connection")
-            self._arrived.extend(bytes(body) for _, body in self._frames.frames(chunk))
-        return self._arrived.pop(0)
+            self._received_frames.extend(bytes(body) for _, body in self._frames.frames(chunk))
+        return self._received_frames.pop(0)
 
 
 @asynccontextmanager

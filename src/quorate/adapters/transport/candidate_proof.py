@@ -50,7 +50,7 @@ def proven_key(proof: str, channel: bytes) -> str:
     return public
 
 
-async def checked(reply: CandidacyReply, remote: str) -> CandidacyReply:
+async def check_identity_reply(reply: CandidacyReply, remote: str) -> CandidacyReply:
     """Return `reply`, which grants a member's identity, if the candidate's address `remote` belongs to that member.
 
     Otherwise return a reply that withholds the identity and tells the operator what to do.

@@ -28,7 +28,7 @@ from typing import Final, Protocol, cast
 from msgspec.structs import replace
 
 from quorate._platform import set_socket_option
-from quorate.adapters.transport.candidate_proof import checked, proven_key
+from quorate.adapters.transport.candidate_proof import check_identity_reply, proven_key
 from quorate.adapters.transport.tls import channel_of
 from quorate.base.errors import PeerError
 from quorate.base.limits import (
@@ -45,7 +45,7 @@ from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import LARGE_BODY_BYTES, MESSAGE_BYTES_MAX, PING, Codec, encode_messages
-from quorate.net.compression import COMPRESSED, Compressor, expanded
+from quorate.net.compression import COMPRESSED, Compressor, decompress
 from quorate.net.framing import BODY_BYTES_MAX, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
 from quorate.net.messages import PeerMessage
@@ -130,16 +130,16 @@ class PeerConnection:
         self._on_frame: Callable[[float, Body], None] = self._on_handshake_frame
         self._welcome: bytes | None = None
         """The last frame of the handshake, which is sent when the peer is admitted."""
-        self._checking: asyncio.Task[None] | None = None
+        self._address_check: asyncio.Task[None] | None = None
         """The task that checks a candidate's address before it is given a member's identity."""
         self._age = FrameAge()
-        self._delivering: list[PeerMessage] = []
+        self._messages_to_deliver: list[PeerMessage] = []
         self._silent_ticks = 0
         self._frames_out_at_tick = 0
         self._compressor: Compressor | None = None
         self._paused = False
         """True while the socket's buffer is full."""
-        self._held: deque[bytes | memoryview] = deque()
+        self._unsent_pieces: deque[bytes | memoryview] = deque()
         """The pieces of frames that wait for room in the socket's buffer."""
         self._held_bytes = 0
         self._queue: list[PeerMessage] = []
@@ -184,8 +184,8 @@ class PeerConnection:
 
     def resume_writing(self) -> None:
         self._paused = False
-        while self._held and not self._paused:
-            self._write_held()
+        while self._unsent_pieces and not self._paused:
+            self._write_unsent()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.end(exc)
@@ -276,14 +276,14 @@ class PeerConnection:
             return
         self.ended = True
         self._on_frame = self._on_late_frame
-        self._delivering.clear()
+        self._messages_to_deliver.clear()
         self._queue.clear()
         if self._timeout is not None:
             self._timeout.cancel()
         if self._transport is not None:
             if gracefully:
-                while self._held:
-                    self._write_held()
+                while self._unsent_pieces:
+                    self._write_unsent()
                 self._transport.close()
             else:
                 self._transport.abort()
@@ -335,12 +335,12 @@ class PeerConnection:
             return
         if not reply.returns_as:
             self.send(reply)
-        elif self._checking is None:
-            self._checking = asyncio.get_running_loop().create_task(self._return(reply))
+        elif self._address_check is None:
+            self._address_check = asyncio.get_running_loop().create_task(self._return(reply))
 
     async def _return(self, reply: CandidacyReply) -> None:
-        reply = await checked(reply, self.remote)
-        self._checking = None
+        reply = await check_identity_reply(reply, self.remote)
+        self._address_check = None
         if not self.ended:
             self.send(reply)
 
@@ -348,7 +348,7 @@ class PeerConnection:
         age_ms = self._age.of(sent_ms, self.received_ms)
         self.counters.frames_in += 1
         if body[0] == COMPRESSED:
-            body = expanded(body)
+            body = decompress(body)
         if len(body) < LARGE_BODY_BYTES:
             self._deliver(self._codec.decode(body), age_ms)
             return
@@ -359,7 +359,7 @@ class PeerConnection:
 
     def _deliver(self, messages: list[PeerMessage], age_ms: float) -> None:
         # `end` empties this list, so that nothing is delivered after `on_disconnected`.
-        self._delivering = messages
+        self._messages_to_deliver = messages
         on_message, member = self._on_message, self.member
         for message in messages:
             try:
@@ -383,22 +383,22 @@ class PeerConnection:
         if size <= _PIECE_BYTES and not self._paused:
             self._transport.write(header + body)
         else:
-            self._hold(header, body)
+            self._buffer_unsent(header, body)
         self._room_bytes = min(PEER_OUTPUT_BYTES_MAX - self._written_bytes(), MESSAGE_BYTES_MAX)
         self.counters.frames_out += 1
 
-    def _hold(self, header: bytes, body: bytes) -> None:
+    def _buffer_unsent(self, header: bytes, body: bytes) -> None:
         """Queue a frame in pieces behind those that are waiting, and write as many as the socket takes."""
         view = memoryview(body)
-        self._held.append(header)
-        self._held.extend([view[at : at + _PIECE_BYTES] for at in range(0, len(body), _PIECE_BYTES)])
+        self._unsent_pieces.append(header)
+        self._unsent_pieces.extend([view[at : at + _PIECE_BYTES] for at in range(0, len(body), _PIECE_BYTES)])
         self._held_bytes += len(header) + len(body)
-        while self._held and not self._paused:
-            self._write_held()
+        while self._unsent_pieces and not self._paused:
+            self._write_unsent()
 
-    def _write_held(self) -> None:
+    def _write_unsent(self) -> None:
         assert self._transport is not None
-        piece = self._held.popleft()
+        piece = self._unsent_pieces.popleft()
         self._held_bytes -= len(piece)
         self._transport.write(piece)
 

@@ -41,10 +41,10 @@ class TlsListener:
         self.tls = tls
         """The TLS configuration for new connections. It may be replaced at any time."""
         self._make = make
-        self._accepting: list[asyncio.Task[None]] = []
-        self._greeted: dict[asyncio.Task[None], None] = {}
+        self._accept_tasks: list[asyncio.Task[None]] = []
+        self._tls_handshakes: dict[asyncio.Task[None], None] = {}
         """TLS handshakes under way, the oldest first."""
-        self._strangers = OnceLog()
+        self._refusal_log = OnceLog()
 
     async def start(self, host: str, port: int) -> None:
         """Listen on all addresses of `host`. Raises `OSError` if one of them cannot be bound."""
@@ -59,11 +59,11 @@ class TlsListener:
             for listener in listeners:
                 listener.close()
             raise
-        self._accepting = [loop.create_task(self._accept(listener)) for listener in listeners]
+        self._accept_tasks = [loop.create_task(self._accept(listener)) for listener in listeners]
 
     async def close(self) -> None:
         """Stop accepting, and cancel the TLS handshakes that are under way. Idempotent."""
-        tasks = [*self._accepting, *self._greeted]
+        tasks = [*self._accept_tasks, *self._tls_handshakes]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -75,17 +75,17 @@ class TlsListener:
                 try:
                     accepted, address = await loop.sock_accept(listener)
                 except OSError as error:
-                    if self._strangers.first("", str(error)):
+                    if self._refusal_log.first("", str(error)):
                         log.warning("cannot accept connections of other nodes: %s; trying again", error)
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
-                if len(self._greeted) >= TLS_HANDSHAKES_MAX:
-                    next(iter(self._greeted)).cancel()
-                task = loop.create_task(self._greet(accepted, str(address[0])))
-                self._greeted[task] = None
-                task.add_done_callback(self._greeted.pop)
+                if len(self._tls_handshakes) >= TLS_HANDSHAKES_MAX:
+                    next(iter(self._tls_handshakes)).cancel()
+                task = loop.create_task(self._run_tls_handshake(accepted, str(address[0])))
+                self._tls_handshakes[task] = None
+                task.add_done_callback(self._tls_handshakes.pop)
 
-    async def _greet(self, accepted: socket.socket, remote: str) -> None:
+    async def _run_tls_handshake(self, accepted: socket.socket, remote: str) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 self._make,
@@ -95,7 +95,7 @@ class TlsListener:
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except ssl.SSLError as error:
-            if self._strangers.first(remote, str(error.reason)):
+            if self._refusal_log.first(remote, str(error.reason)):
                 log.warning(
                     "no TLS handshake with %s: %s. It is either no Quorate node, or one of the first release (data "
                     "format 1), which cannot work beside this one: stop it, and start it with this version",

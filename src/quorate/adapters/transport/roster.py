@@ -28,14 +28,14 @@ class Roster:
         """This node's own entry in the ring, or None if it is not a member."""
         self._own_number = own_number
         self._guests: dict[int, Member] = {}
-        self._lingering: dict[int, Member] = {}
+        self._recently_removed: dict[int, Member] = {}
         self._departed_ids: set[str] = set()
         self._highest = own_number
 
     def change(self, members: Sequence[Member], departed: Sequence[Departed], lingering: Sequence[int]) -> list[int]:
         """Apply the arguments of `Transport.set_members`, and return the numbers of the peers that are no longer
         admitted."""
-        before = {**self._lingering, **self._guests, **self.members}
+        before = {**self._recently_removed, **self._guests, **self.members}
         guests = self._guests
         self.changes += 1
         self.own = next((member for member in members if member.number == self._own_number), None)
@@ -43,14 +43,16 @@ class Roster:
         self.departed, self._departed_ids = tuple(departed), {gone.id for gone in departed}
         self._highest = max(self._own_number, 0, *self.members, *(gone.number for gone in departed))
         self._guests = {}
-        self._lingering = {
-            gone.number: known if (known := before.get(gone.number)) and known.id == gone.id else _departed(gone)
+        self._recently_removed = {
+            gone.number: known
+            if (known := before.get(gone.number)) and known.id == gone.id
+            else _departed_placeholder(gone)
             for gone in departed
             if gone.number in lingering and gone.number not in self.members
         }
         dropped = []
         for number, peer in before.items():
-            member = self.members.get(number) or self._lingering.get(number)
+            member = self.members.get(number) or self._recently_removed.get(number)
             if member is not None and member.id == peer.id:
                 continue
             if number in guests and self._is_newcomer(peer):
@@ -60,24 +62,24 @@ class Roster:
         return dropped
 
     @property
-    def expected(self) -> dict[int, Member]:
-        return {**self._lingering, **self.members}
+    def expected_members(self) -> dict[int, Member]:
+        return {**self._recently_removed, **self.members}
 
     @property
     def removed(self) -> list[Departed]:
         """The former members that are refused and told of their removal."""
-        return [gone for gone in self.departed if gone.number not in self._lingering]
+        return [gone for gone in self.departed if gone.number not in self._recently_removed]
 
     def admits(self, peer: Member) -> bool:
         """True if the authenticated `peer` may be connected."""
-        member = self.expected.get(peer.number)
+        member = self.expected_members.get(peer.number)
         if member is not None:
             return member.id == peer.id
         return self._is_newcomer(peer) and (peer.number in self._guests or len(self._guests) < MEMBERS_MAX)
 
     def welcome(self, peer: Member) -> None:
         assert self.admits(peer)
-        if peer.number not in self.expected:
+        if peer.number not in self.expected_members:
             self._guests[peer.number] = peer
 
     def part(self, number: int) -> None:
@@ -85,7 +87,7 @@ class Roster:
         self._guests.pop(number, None)
 
     def peer(self, number: int) -> Member | None:
-        return self.members.get(number) or self._guests.get(number) or self._lingering.get(number)
+        return self.members.get(number) or self._guests.get(number) or self._recently_removed.get(number)
 
     def is_far(self, number: int) -> bool:
         """True if this member is in another region than this node."""
@@ -96,12 +98,12 @@ class Roster:
         return self._highest < peer.number <= NUMBER_MAX and peer.id not in self._departed_ids
 
 
-def _departed(gone: Departed) -> Member:
+def _departed_placeholder(gone: Departed) -> Member:
     """Return a placeholder for a former member of which only the number and the id are known."""
     return Member(gone.number, gone.id, f"member {gone.number}", "", "", 1, "", "", "")
 
 
-class MeetingPlaces:
+class SeedAddresses:
     """Finds members after all of them have moved to new `addresses`, which the operator lists without names.
 
     Every second attempt to reach a member tries one of them. If a different member answers, its address is remembered
@@ -110,10 +112,10 @@ class MeetingPlaces:
 
     def __init__(self, addresses: Sequence[str]) -> None:
         self.addresses = addresses
-        self._seen: dict[int, str] = {}
+        self._last_addresses: dict[int, str] = {}
 
     def saw(self, number: int, address: str) -> None:
-        self._seen[number] = address
+        self._last_addresses[number] = address
 
     def next(self, number: int, failures: int, taken: Collection[str]) -> str:
         """Return the address at which to try member `number` after this many `failures`, or "" for its address in the
@@ -121,7 +123,7 @@ class MeetingPlaces:
 
         `taken` are the addresses at which other members are connected.
         """
-        seen = self._seen.pop(number, "")
+        seen = self._last_addresses.pop(number, "")
         if seen or not failures % 2:
             return seen
         places = [address for address in self.addresses if address not in taken]

@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from quorate.adapters.transport.connection import PeerConnection, PeerCounters
 from quorate.adapters.transport.dialer import Dialer
 from quorate.adapters.transport.listener import OnceLog, TlsListener, bind_failure
-from quorate.adapters.transport.roster import MeetingPlaces, Roster
+from quorate.adapters.transport.roster import Roster, SeedAddresses
 from quorate.adapters.transport.tls import PeerTls, connect
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import (
@@ -91,13 +91,15 @@ class TcpTransport:
         self._scheduler = scheduler
         self._bind_address = bind_address
         self._advertised_address = advertised_address
-        self._meeting = MeetingPlaces([address for address in meeting_addresses if address != advertised_address])
+        self._seed_addresses = SeedAddresses(
+            [address for address in meeting_addresses if address != advertised_address]
+        )
         self._handler = handler
         self._roster = Roster(identity.number)
         self._counters: dict[int, PeerCounters] = {}
         self._ready: dict[int, PeerConnection] = {}
         self._dialers: dict[int, Dialer] = {}
-        self._strangers: dict[PeerConnection, None] = {}
+        self._unauthenticated: dict[PeerConnection, None] = {}
         self._candidates: dict[PeerConnection, None] = {}
         self._open: dict[PeerConnection, None] = {}
         self._refusals = OnceLog()
@@ -107,7 +109,7 @@ class TcpTransport:
         self._running = False
         self._is_cut_off = False
         self._cut_from: Sequence[int] = ()
-        self._end_told = False
+        self._removal_reported = False
         self._displaced_since_ms = inf
         self.set_members(members)
 
@@ -229,29 +231,31 @@ class TcpTransport:
         self._open[connection] = None
         if not self._running or self._is_cut_off:
             return False
-        if connection.dialled is None and len(self._strangers) >= PEER_CONNECTIONS_MAX:
+        if connection.dialled is None and len(self._unauthenticated) >= PEER_CONNECTIONS_MAX:
             if self._refusals.first("", "crowd"):
-                log.warning("%d connections are waiting for their handshake; closing the oldest", len(self._strangers))
-            oldest = next((other for other in self._strangers if other.dialled is None), None)
+                log.warning(
+                    "%d connections are waiting for their handshake; closing the oldest", len(self._unauthenticated)
+                )
+            oldest = next((other for other in self._unauthenticated if other.dialled is None), None)
             if oldest is None:
                 return False
             oldest.end(None)
-        self._strangers[connection] = None
+        self._unauthenticated[connection] = None
         return True
 
     def connection_authenticated(self, connection: PeerConnection, peer: Member) -> None:
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         if peer.number == CANDIDATE:
             self._admit_candidate(connection)
             return
         older = self._ready.get(peer.number)
         if older is None or older.incarnation == connection.incarnation or not self._roster.admits(peer):
-            self._judge(connection, peer)
+            self._admit_or_refuse(connection, peer)
         elif connection.dialled is not None:
             connection.refuse(RefusalCode.RUNNING, f"another process with the identity of {peer.name} is connected")
         else:
             assert self._handler is not None
-            self._handler.ask(peer.number, partial(self._settle_rivals, connection, older, peer))
+            self._handler.ask(peer.number, partial(self._close_duplicate_connections, connection, older, peer))
 
     def connection_ready(self, connection: PeerConnection) -> None:
         number = connection.member
@@ -266,10 +270,10 @@ class TcpTransport:
             for attempt in self._handshakes_with(number):
                 attempt.end(None)
         log.info("connected with %s (member %d, %s)", peer.name, number, connection.remote)
-        self._tell("on_connected", number)
+        self._notify_handler("on_connected", number)
 
     def connection_ended(self, connection: PeerConnection, cause: Exception | None) -> None:
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         self._candidates.pop(connection, None)
         number = connection.member
         was_ready = self._ready.get(number) is connection
@@ -283,9 +287,9 @@ class TcpTransport:
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
             self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms)
         if was_ready:
-            self._tell("on_disconnected", number)
+            self._notify_handler("on_disconnected", number)
         if connection.dialled is not None:
-            self._hear_of_end(cause)
+            self._report_removal(cause)
 
     def connection_released(self, connection: PeerConnection) -> None:
         self._open.pop(connection, None)
@@ -294,13 +298,15 @@ class TcpTransport:
 
     # Admitting peers.
 
-    def _settle_rivals(self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool) -> None:
+    def _close_duplicate_connections(
+        self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool
+    ) -> None:
         """Choose between two processes with the identity of `peer`. The older connection stays if it has `answered`."""
         if newcomer.ended:
             return
         if older.ended or not answered:
             older.end(None)
-            self._judge(newcomer, peer)
+            self._admit_or_refuse(newcomer, peer)
             return
         where = f"{peer.name} is already running at {older.remote}, connected to {self._identity.name}"
         if newcomer.incarnation > older.incarnation:
@@ -314,14 +320,14 @@ class TcpTransport:
                 RefusalCode.DISPLACED, f"{where}; it was started later, from this data directory or a copy of it"
             )
 
-    def _judge(self, connection: PeerConnection, peer: Member) -> None:
+    def _admit_or_refuse(self, connection: PeerConnection, peer: Member) -> None:
         """Admit the authenticated `peer` if the roster allows it and the handler accepts its greeting."""
         assert self._handler is not None
         number = peer.number
         if not self._roster.admits(peer):
             connection.end(PeerError(f"{peer.name} is no longer a member"))
             return
-        if number in self._cut_from or self._is_crossed(connection, number):
+        if number in self._cut_from or self._loses_simultaneous_dial(connection, number):
             connection.end(None)
             return
         refused = self._handler.on_greeting(number, connection.incarnation, connection.greeting)
@@ -339,7 +345,7 @@ class TcpTransport:
         self._roster.welcome(peer)
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
 
-    def _is_crossed(self, newer: PeerConnection, number: int) -> bool:
+    def _loses_simultaneous_dial(self, newer: PeerConnection, number: int) -> bool:
         """True if both sides dialled at the same time, and the other connection is the one to keep."""
         older, is_higher = self._ready.get(number), self._identity.number > number
         if older is None:
@@ -351,7 +357,7 @@ class TcpTransport:
 
     def _handshakes_with(self, number: int) -> list[PeerConnection]:
         """The connections that this node has opened to a member, and that are not authenticated yet."""
-        return [one for one in self._strangers if one.dialled is not None and one.dialled.number == number]
+        return [one for one in self._unauthenticated if one.dialled is not None and one.dialled.number == number]
 
     # Opening connections.
 
@@ -372,7 +378,7 @@ class TcpTransport:
             role,
             replace(self._identity, incarnation=self._handler.incarnation, wall_ms=self._clock.wall_ms()),
             self._credentials,
-            self._roster.expected,
+            self._roster.expected_members,
             self._rng.token_bytes(NONCE_BYTES),
             None if dialled is None else dialled.number,
             self._roster.removed,
@@ -387,16 +393,16 @@ class TcpTransport:
     def _start_dialing(self, member: Member) -> None:
         eager = self._is_eager(member)
         dialer = Dialer(
-            member, self._connect, self._scheduler, self._rng, self._on_dial_failure, eager, self._elsewhere
+            member, self._connect, self._scheduler, self._rng, self._on_dial_failure, eager, self._alternative_address
         )
         self._dialers[member.number] = dialer
         dialer.start()
 
-    def _elsewhere(self, member: Member, failures: int) -> str:
+    def _alternative_address(self, member: Member, failures: int) -> str:
         """Return another address at which to try `member` next, or "" for its address in the ring."""
         taken = {connection.remote for connection in self._ready.values() if connection.dialled is not None}
         taken |= {peer.peer_address for number, peer in self._roster.members.items() if number in self._ready}
-        return self._meeting.next(member.number, failures, taken)
+        return self._seed_addresses.next(member.number, failures, taken)
 
     def _is_eager(self, member: Member) -> bool:
         """True if this node is responsible for dialling `member`."""
@@ -444,14 +450,14 @@ class TcpTransport:
             if not connection.ended:
                 connection.tick()
 
-    def _hear_of_end(self, cause: Exception | None) -> None:
+    def _report_removal(self, cause: Exception | None) -> None:
         """Tell the handler, once, if a member has proved that this node was removed or displaced."""
-        if not isinstance(cause, HandshakeRefused) or not cause.proven or self._end_told:
+        if not isinstance(cause, HandshakeRefused) or not cause.proven or self._removal_reported:
             return
         if cause.code == RefusalCode.DISPLACED and not self._is_displaced():
             return
-        self._end_told = True
-        self._tell("on_removed" if cause.code == RefusalCode.REMOVED else "on_displaced", cause.reason)
+        self._removal_reported = True
+        self._notify_handler("on_removed" if cause.code == RefusalCode.REMOVED else "on_displaced", cause.reason)
 
     def _is_displaced(self) -> bool:
         """True if peers have preferred another process with this node's identity for a while, and none has accepted
@@ -463,7 +469,7 @@ class TcpTransport:
         self._displaced_since_ms = min(self._displaced_since_ms, now_ms)
         return not self._ready and now_ms - self._displaced_since_ms >= DISPLACED_AFTER_MS
 
-    def _tell(self, event: str, about: int | str) -> None:
+    def _notify_handler(self, event: str, about: int | str) -> None:
         """Call the handler's method `event`. An exception is a bug and is logged; it must not affect the connection."""
         try:
             getattr(self._handler, event)(about)
@@ -491,9 +497,9 @@ class TcpTransport:
         if cause is None and (connection.dialled is None or number in self._ready):
             return
         reason = str(cause or "closed before the handshake was done")
-        if refusal is not None and refusal.code == RefusalCode.WRONG_IDENTITY and self._meeting.addresses:
+        if refusal is not None and refusal.code == RefusalCode.WRONG_IDENTITY and self._seed_addresses.addresses:
             if connection.dialled is not None and refusal.answer is not None and refusal.number in self._dialers:
-                self._meeting.saw(refusal.number, connection.remote)
+                self._seed_addresses.saw(refusal.number, connection.remote)
             return
         refused_by_peer = refusal is not None and refusal.answer is None
         kind = refusal.code if refusal is not None and not refused_by_peer else type(cause).__name__

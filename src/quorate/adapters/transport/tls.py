@@ -72,14 +72,14 @@ def make_tls(files: CertificateFiles | None = None) -> PeerTls:
         raise StartupError(
             f"cannot load the certificate for connections with other nodes: {error}. Set TMPDIR to a writable folder"
         ) from None
-    return PeerTls(server, client, _named(certificate))
+    return PeerTls(server, client, _fingerprint(certificate))
 
 
 def channel_of(transport: asyncio.BaseTransport) -> bytes:
     """Return the hash of the certificate that the peer showed on `transport`, a connection that this side opened."""
     connection: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
     shown = connection.getpeercert(binary_form=True) if connection is not None else None
-    return _named(shown) if shown else b""
+    return _fingerprint(shown) if shown else b""
 
 
 async def connect(tls: PeerTls, make: Callable[[], asyncio.Protocol], host: str, port: int) -> asyncio.Transport:
@@ -141,7 +141,7 @@ def _tls_of_files(files: CertificateFiles) -> PeerTls:
             "the certificate, its key without a password, and the authority's certificate"
         ) from None
     valid_s = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
-    return PeerTls(server, client, _named(certificate.public_bytes(serialization.Encoding.DER)), valid_s)
+    return PeerTls(server, client, _fingerprint(certificate.public_bytes(serialization.Encoding.DER)), valid_s)
 
 
 def _no_password(key: Path) -> Callable[[], str]:
@@ -153,5 +153,5 @@ def _no_password(key: Path) -> Callable[[], str]:
     return refuse
 
 
-def _named(certificate: bytes) -> bytes:
+def _fingerprint(certificate: bytes) -> bytes:
     return hashlib.sha256(certificate).digest()

@@ -21,8 +21,8 @@ from quorate.api.dynamodb.shapes import (
     list_of,
     map_of,
     named,
+    quote_value,
     required,
-    shown,
     structure,
     unquoted_violation,
     violations,
@@ -42,7 +42,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
-_NAMED: Final = structure(TableName=TABLE_NAME)
+_TABLE_NAME_SHAPE: Final = structure(TableName=TABLE_NAME)
 _NOT_EMPTY: Final = "have length greater than or equal to 1"
 _NAME_RULES: Final = (
     "have length less than or equal to 255",
@@ -63,7 +63,7 @@ class _Get(NamedTuple):
 def _table_name(label: str, quoted: Callable[[], str]) -> str:
     """Validate a key of `RequestItems`, and return the table's name. `quoted` renders `RequestItems` for the error."""
     try:
-        name: str = checked_request(_NAMED, {"TableName": label})["TableName"]
+        name: str = checked_request(_TABLE_NAME_SHAPE, {"TableName": label})["TableName"]
     except TableError:
         raise _bad_map(quoted(), "keys", *_NAME_RULES) from None
     return name
@@ -114,7 +114,7 @@ async def batch_get_item(call: Call, request: Document) -> Document:
         meter.read(get.table, result.size, parts[get.label].get("ConsistentRead", False))
         if result.shown is not None:
             responses[get.label].append(result.shown)
-    return {"Responses": responses, "UnprocessedKeys": unprocessed, **meter.of_all()}
+    return {"Responses": responses, "UnprocessedKeys": unprocessed, **meter.for_all_tables()}
 
 
 class _BatchReply:
@@ -151,7 +151,7 @@ async def _checked_gets(call: Call, parts: Document) -> list[_Get]:
         raise invalid("Too many items requested for the BatchGetItem call")
     gets = []
     for label, part in parts.items():
-        name = _table_name(label, partial(shown, parts))
+        name = _table_name(label, partial(quote_value, parts))
         keys, clauses = [checked_item(key) for key in part["Keys"]], clauses_of(part)
         if any(key in keys[:at] for at, key in enumerate(keys)):
             raise invalid(DUPLICATES)
@@ -164,7 +164,7 @@ async def _checked_gets(call: Call, parts: Document) -> list[_Get]:
 
 async def batch_write_item(call: Call, request: Document) -> Document:
     parts = request["RequestItems"]
-    quoted = partial(shown, parts, _WRITES)
+    quoted = partial(quote_value, parts, _WRITES)
     if not parts:
         raise invalid("The requestItems parameter is required for BatchWriteItem")
     if not all(1 <= len(part) <= limits.BATCH_WRITES_MAX for part in parts.values()):
@@ -188,7 +188,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         else:
             meter.labels[write.table.name] = label
             meter.write(write.table, result)
-    return {"UnprocessedItems": unprocessed, **meter.of_all(), **collection_metrics(request, checked)}
+    return {"UnprocessedItems": unprocessed, **meter.for_all_tables(), **collection_metrics(request, checked)}
 
 
 async def _checked_entry(call: Call, name: str, entry: Document) -> writes.Write:

@@ -59,11 +59,11 @@ class Meter:
         parts = self._units.setdefault(table.name, {("", ""): 0.0})
         parts[part] = parts.get(part, 0.0) + units
 
-    def of_one(self) -> Document:
+    def for_one_table(self) -> Document:
         """The `ConsumedCapacity` member for an operation on a single table, if the request has asked for it."""
-        return {"ConsumedCapacity": self.of_all()["ConsumedCapacity"][0]} if self.is_wanted else {}
+        return {"ConsumedCapacity": self.for_all_tables()["ConsumedCapacity"][0]} if self.is_wanted else {}
 
-    def of_all(self) -> Document:
+    def for_all_tables(self) -> Document:
         return {"ConsumedCapacity": [self._of_table(name) for name in self._units]} if self.is_wanted else {}
 
     def _of_table(self, name: str) -> Document:
@@ -80,7 +80,7 @@ class Meter:
         return {"CapacityUnits": units, f"{self._kind}CapacityUnits": units}
 
 
-def summed(consumed: Iterable[Document]) -> list[Document]:
+def sum_capacity(consumed: Iterable[Document]) -> list[Document]:
     """Add up several `ConsumedCapacity` documents, with one result for each table."""
 
     def add(total: Document, more: Document) -> None:

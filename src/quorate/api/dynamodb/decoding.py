@@ -21,7 +21,7 @@ from quorate.data.session import Session
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.limits import REQUEST_BYTES_MAX
-from quorate.data.tables.storage import measured
+from quorate.data.tables.storage import estimate_json_size
 from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
 _NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
@@ -52,7 +52,7 @@ _PARTS_MAX: Final = 16
 
 def small_request(shape: Shape, target: str, body: bytes) -> Document:
     """Decode and validate a request in one step. Raises `TableError`."""
-    return _checked(shape, target, _decoded(_ANY, body))
+    return _validate_request(shape, target, _decoded(_ANY, body))
 
 
 async def large_request(session: Session, shape: Shape, target: str, body: bytes) -> Document:
@@ -60,13 +60,13 @@ async def large_request(session: Session, shape: Shape, target: str, body: bytes
     if len(body) > _SINGLE_BYTES_MAX and not target.endswith(_WITH_MANY_ITEMS):
         raise invalid(ITEM_TOO_LARGE)
     long_steps = session.database.long_steps
-    size = await long_steps.run(measured(body))
+    size = await long_steps.run(estimate_json_size(body))
     if size.values > limits.REQUEST_VALUES_MAX or size.decoded_bytes > limits.REQUEST_DECODED_BYTES_MAX:
         raise invalid("The request has too many values. Send fewer items in each request")
     session.reserve(size.decoded_bytes)
     if size.values <= _FEW_VALUES and size.decoded_bytes - len(body) <= MIB:
         return small_request(shape, target, body)
-    request = _checked(shape, target, await long_steps.run(_in_parts(shape, msgspec.Raw(body.strip()))))
+    request = _validate_request(shape, target, await long_steps.run(_decode_in_steps(shape, msgspec.Raw(body.strip()))))
     await long_steps.run(_check_values(shape, request, ""))
     return request
 
@@ -83,7 +83,7 @@ def _decoded(decoder: msgspec.json.Decoder[Any], text: bytes | msgspec.Raw) -> A
         raise TableError("SerializationException", message) from None
 
 
-def _checked(shape: Shape, target: str, given: Any) -> Document:
+def _validate_request(shape: Shape, target: str, given: Any) -> Document:
     if not isinstance(given, dict):
         raise TableError("SerializationException", "The request is not a JSON object")
     if given.get("TableName") is None and target.endswith(_NAMED_FIRST):
@@ -91,7 +91,7 @@ def _checked(shape: Shape, target: str, given: Any) -> Document:
     return checked_request(shape, given)
 
 
-def _in_parts(shape: Shape, text: msgspec.Raw) -> Divided[Any]:
+def _decode_in_steps(shape: Shape, text: msgspec.Raw) -> Divided[Any]:
     """Decode `text` one part at a time. Unknown members of a large structure are skipped."""
     yield
     opening = b"[" if shape.kind is list else b"{"
@@ -103,20 +103,20 @@ def _in_parts(shape: Shape, text: msgspec.Raw) -> Divided[Any]:
     if len(parts) > limits.REQUEST_ELEMENTS_MAX:
         raise too_many_elements()
     found: Any = [None] * len(parts) if shape.kind is list else {}
-    for place in _places(parts):
+    for place in _keys_or_indexes(parts):
         if inner := shape.element or (shape.members or {}).get(place):
-            found[place] = yield from _in_parts(inner, parts[place])
+            found[place] = yield from _decode_in_steps(inner, parts[place])
     return found
 
 
-def _places(container: list[Any] | Document) -> Iterable[Any]:
+def _keys_or_indexes(container: list[Any] | Document) -> Iterable[Any]:
     return range(len(container)) if isinstance(container, list) else container
 
 
 def _check_values(shape: Shape, container: Any, name: str) -> Divided[None]:
     """Replace the attribute values in a part of a request by validated ones, so that the operation need not validate
     them again. `name` is the parameter that contains this part."""
-    for place in _places(container):
+    for place in _keys_or_indexes(container):
         inner = shape.element or (shape.members or {})[place]
         member = place if shape.members else name
         if inner.members or inner.element:

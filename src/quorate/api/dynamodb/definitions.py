@@ -91,7 +91,7 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
         raise invalid_parameter(f"{THROUGHPUT} must be specified when BillingMode is PROVISIONED")
     sets_only_throughput = request.keys() - {"BillingMode", "AttributeDefinitions"} == {"TableName", THROUGHPUT}
     if sets_only_throughput and settings == table.settings:
-        raise invalid(_unchanged("table", request[THROUGHPUT]))
+        raise invalid(_unchanged_throughput_message("table", request[THROUGHPUT]))
     _check_warm_throughput("table", request, settings, table.settings)
     if settings["BillingMode"] != table.settings["BillingMode"]:
         before_ms = settings.get(ON_DEMAND_SINCE, table.created_ms)
@@ -101,7 +101,7 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     for update in updates:
         table = _with_index_update(table, update, _definitions(request.get("AttributeDefinitions", ())), now_ms)
     if settings["BillingMode"] == ON_DEMAND:
-        indexes = [replace(one, settings=_without(one.settings, THROUGHPUT)) for one in table.indexes]
+        indexes = [replace(one, settings=_without_setting(one.settings, THROUGHPUT)) for one in table.indexes]
         table = replace(table, indexes=tuple(indexes))
     for index in table.indexes:
         _check_index_throughput(table, index)
@@ -145,7 +145,7 @@ def _check_supported(request: Document) -> None:
             raise invalid_parameter(f"{name} can not be specified if Enabled is false")
 
 
-def _without(settings: Document, name: str) -> Document:
+def _without_setting(settings: Document, name: str) -> Document:
     return {key: value for key, value in settings.items() if key != name}
 
 
@@ -164,12 +164,12 @@ def _settings(before: Document, request: Document) -> Document:
     if settings.get("BillingMode") == "PROVISIONED":
         if "OnDemandThroughput" in request:
             raise invalid_parameter("OnDemandThroughput cannot be specified when BillingMode is PROVISIONED")
-        return _without(settings, "OnDemandThroughput")
+        return _without_setting(settings, "OnDemandThroughput")
     if settings.get("BillingMode") == ON_DEMAND:
         if THROUGHPUT in request:
             neither = "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified"
             raise invalid_parameter(f"{neither} when BillingMode is {ON_DEMAND}")
-        return _without(settings, THROUGHPUT)
+        return _without_setting(settings, THROUGHPUT)
     return settings
 
 
@@ -183,7 +183,7 @@ def warm_throughput(settings: Document) -> dict[str, int]:
 def _check_warm_throughput(what: str, request: Document, settings: Document, before: Document | None = None) -> None:
     """Refuse a warm throughput that is too low. `settings` are those after the request, and `before` is None for a new
     table or index."""
-    lowest = warm_throughput(_without(settings, "WarmThroughput") if before is None else before)
+    lowest = warm_throughput(_without_setting(settings, "WarmThroughput") if before is None else before)
     for name, units in request.get("WarmThroughput", {}).items():
         if units >= lowest[name]:
             continue
@@ -196,7 +196,7 @@ def _check_warm_throughput(what: str, request: Document, settings: Document, bef
         raise invalid_parameter(f"Requested {name} for WarmThroughput for {what} is lower than {bound}")
 
 
-def _unchanged(what: str, throughput: Document) -> str:
+def _unchanged_throughput_message(what: str, throughput: Document) -> str:
     amounts = [
         f"Current {name} provisioned for the {what}: {units}. Requested {name}: {units}."
         for name, units in sorted(throughput.items())
@@ -322,7 +322,7 @@ def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str],
     _check_index_throughput(table, changed)
     _check_warm_throughput(f"index {name}", given, changed.settings, index.settings)
     if verb == "Update" and changed == index and THROUGHPUT in given:
-        raise invalid(_unchanged(f"index {name}", given[THROUGHPUT]))
+        raise invalid(_unchanged_throughput_message(f"index {name}", given[THROUGHPUT]))
     indexes = [changed if one is index else one for one in table.indexes if verb == "Update" or one is not index]
     return replace(table, indexes=tuple(indexes))
 

@@ -55,7 +55,7 @@ _UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
 _THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
 log = logging.getLogger("quorate.dynamodb")
 _NO_ROOM: Final = Failure("overloaded", http.NO_ROOM, [], http.NO_ROOM_RETRY_MS)
-_TOO_MUCH: Final = Failure("overloaded", "the request's items need too much memory; send fewer in each request")
+_TOO_LARGE: Final = Failure("overloaded", "the request's items need too much memory; send fewer in each request")
 
 
 class _Caller(NamedTuple):
@@ -109,12 +109,12 @@ class Endpoint:
         except (TableError, Problem) as error:
             connection.release()
             status, body = self._encoded(_refusal(error))
-            response = web.Response(status=status, body=body, headers=_fields(request_id, body))
+            response = web.Response(status=status, body=body, headers=_response_headers(request_id, body))
             response.force_close()  # The body may be unread.
             return response
         if len(body) > CLIENT_UNCOUNTED_BYTES:
-            return await send_in_pieces(call, status, _fields(request_id, body), body)
-        return web.Response(status=status, body=body, headers=_fields(request_id, body))
+            return await send_in_pieces(call, status, _response_headers(request_id, body), body)
+        return web.Response(status=status, body=body, headers=_response_headers(request_id, body))
 
     async def _reply_to(self, call: http.Call, caller: _Caller) -> tuple[int, bytes]:
         """The status and body of the reply. Returning frees the request and decoded reply before the client reads."""
@@ -126,9 +126,11 @@ class Endpoint:
             await http.answer_of(steps.run, self._server.database.long_steps.wait())
             body = decompressed(headers["Content-Encoding"], body)
             call.hold(len(body))
-        reply: Reply = await http.answer_of(steps.run, self._work(connection, caller, headers, body, call.request_id))
+        reply: Reply = await http.answer_of(
+            steps.run, self._run_request(connection, caller, headers, body, call.request_id)
+        )
         self._audit(connection, caller, headers["X-Amz-Target"], reply)
-        return self._counted(connection, headers["X-Amz-Target"], reply)
+        return self._encode_and_reserve(connection, headers["X-Amz-Target"], reply)
 
     def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None:
         """Like `answer`, for a request that has bypassed aiohttp (`api.http.direct`)."""
@@ -140,7 +142,7 @@ class Endpoint:
                 self._audit(connection, caller, target, reply)
             if server.command_log.is_slow(duration_ms := server.clock.monotonic_ms() - began_ms):
                 server.log_slow("POST", target, connection.address, duration_ms)
-            status, encoded = self._counted(connection, target, reply)
+            status, encoded = self._encode_and_reserve(connection, target, reply)
             fields = (
                 f"Content-Type: {_CONTENT_TYPE}\r\nx-amzn-RequestId: {request_id}\r\n"
                 f"Quorate-Request-Id: {request_id}\r\nx-amz-crc32: {zlib.crc32(encoded)}\r\n"
@@ -150,7 +152,7 @@ class Endpoint:
         try:
             caller = self._caller(connection, headers)
             self._verify(connection, caller, "/", headers, body)
-            operation = self._work(connection, caller, headers, body, request_id)
+            operation = self._run_request(connection, caller, headers, body, request_id)
         except (TableError, Problem) as error:
             send(_refusal(error), is_refused=True)
         else:
@@ -182,7 +184,7 @@ class Endpoint:
             server.logins.audit.login(login.account.name, connection.address, "wrong signature")
             raise
 
-    def _work(
+    def _run_request(
         self, connection: HttpConnection, caller: _Caller, headers: MultiMapping[str], body: bytes, request_id: str
     ) -> Operation[Reply]:
         server, (login, signature, _) = self._server, caller
@@ -193,11 +195,11 @@ class Endpoint:
 
         def run(attempt: Attempt | None) -> Operation[Reply]:
             call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt)
-            return _guarded(call, reservation, headers["X-Amz-Target"], body, request_id)
+            return _run_catching_bugs(call, reservation, headers["X-Amz-Target"], body, request_id)
 
-        return self._retries.once(login.account.name, headers, body, run)
+        return self._retries.run_once(login.account.name, headers, body, run)
 
-    def _counted(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
+    def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, and count it in the clients' memory instead of the request.
 
         If there is no room, a read is throttled. A write may already be done, so its connection is closed instead.
@@ -244,7 +246,7 @@ class Endpoint:
             audit.action(user, connection.address, f"{target} {reply.table}", reply.error or "ok")
 
 
-def _fields(request_id: str, body: bytes) -> CIMultiDict[str]:
+def _response_headers(request_id: str, body: bytes) -> CIMultiDict[str]:
     crc32 = str(zlib.crc32(body))
     return CIMultiDict({"Content-Type": _CONTENT_TYPE, "x-amzn-RequestId": request_id, "x-amz-crc32": crc32})
 
@@ -255,7 +257,7 @@ def _refusal(error: TableError | Problem) -> Reply:
     return error_reply(TableError(_PROBLEMS.get(error.status, service.ACCESS_DENIED), error.detail), error.status)
 
 
-async def _guarded(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:
+async def _run_catching_bugs(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:
     """Run the operation, and turn a bug into a 500, so that the client always gets a reply."""
     try:
         reply = await service.respond(call, target, body)
@@ -284,7 +286,7 @@ class Reservation:
             return
         total = self._bytes + size
         if total > REQUEST_MEMORY_BYTES_MAX:
-            raise Failed(_TOO_MUCH)
+            raise Failed(_TOO_LARGE)
         if not self._connection.hold(min(total, RESERVED_BYTES_MAX) - min(self._bytes, RESERVED_BYTES_MAX)):
             raise Failed(_NO_ROOM)
         self._bytes = total

@@ -28,7 +28,7 @@ from quorate.dynamo.requests import GetResult
 _REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
 
 
-def projected(item: Item, clauses: Clauses) -> Item:
+def apply_projection(item: Item, clauses: Clauses) -> Item:
     return (project_flat if clauses.is_flat else project)(item, clauses.projection) if clauses.projection else item
 
 
@@ -50,7 +50,7 @@ async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Rea
         return Read(None, 0)
     if clauses.condition and not await session.database.long_steps.run(holds_in_steps(clauses.condition, item)):
         return Read(None, item_size(item))
-    shown = encode(projected(item, clauses))
+    shown = encode(apply_projection(item, clauses))
     if is_large:
         session.reserve(len(shown))
     return Read(msgspec.Raw(shown), item_size(item))
@@ -61,15 +61,15 @@ async def get_item(call: Call, request: Document) -> Document:
     table = await call.readable(request["TableName"])
     table.check_key(key)
     item = await load(call.session, table.key_of(key), ITEMS)
-    reply = {} if item is None else {"Item": projected(item, clauses)}
+    reply = {} if item is None else {"Item": apply_projection(item, clauses)}
     if "ReturnConsumedCapacity" in request:
         meter = Meter(request)
         meter.read_item(table, item, request.get("ConsistentRead", False))
-        reply |= meter.of_one()
+        reply |= meter.for_one_table()
     return reply
 
 
-class Parsed(NamedTuple):
+class ParsedWrite(NamedTuple):
     """A write that is validated as far as is possible without its table's description."""
 
     kind: int
@@ -79,15 +79,15 @@ class Parsed(NamedTuple):
     is_insert: bool = False
 
 
-def parsed_write(kind: int, request: Document) -> Parsed:
+def parsed_write(kind: int, request: Document) -> ParsedWrite:
     """Validate the item or key of a write, and parse its clauses. Raises `TableError`."""
     if kind == PUT:
-        return Parsed(kind, request, checked_item(request["Item"]), clauses_of(request, "ConditionExpression"))
+        return ParsedWrite(kind, request, checked_item(request["Item"]), clauses_of(request, "ConditionExpression"))
     clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
-    return Parsed(kind, request, checked_item(request["Key"]), clauses)
+    return ParsedWrite(kind, request, checked_item(request["Key"]), clauses)
 
 
-async def checked_write(call: Call, parsed: Parsed) -> Write:
+async def checked_write(call: Call, parsed: ParsedWrite) -> Write:
     """Validate a write against its table's schema and the user's rights. Raises `TableError`."""
     kind, request, item, clauses, is_insert = parsed
     if kind == PUT:
@@ -101,14 +101,14 @@ async def checked_write(call: Call, parsed: Parsed) -> Write:
         if (name := action.path.parts[0]) in item:
             raise invalid_parameter(f"Cannot update attribute {name}. This attribute is part of the key")
     if table.indexes:
-        table.check_index_keys(_assigned(clauses), by_update=True)
+        table.check_index_keys(_constant_assignments(clauses), by_update=True)
     reports_item = request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD"
     creates = not clauses.actions or any(action.verb in ("SET", "ADD") for action in clauses.actions)
     is_retry = call.attempt is not None and call.attempt.is_retry
     return Write(table, kind, item, clauses.condition, clauses.actions, reports_item, creates, is_retry, is_insert)
 
 
-def _assigned(clauses: Clauses) -> Item:
+def _constant_assignments(clauses: Clauses) -> Item:
     """The top-level attributes that an update sets to constants, with these constants."""
     return {
         str(path.parts[0]): operand.value
@@ -133,7 +133,7 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
         raise
 
 
-async def apply_write(call: Call, parsed: Parsed) -> Document:
+async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
     """Validate and apply one write, and return a reply like that of UpdateItem."""
     write, request, session, catalog = await checked_write(call, parsed), parsed.request, call.session, call.catalog
     if call.attempt is not None and write.actions and completions.are_needed(write):
@@ -147,15 +147,15 @@ def _reply(request: Document, write: Write, written: Written) -> Document:
         return {}
     meter, wanted = Meter(request), request.get("ReturnValues", "NONE")
     meter.write(write.table, written)
-    reply = meter.of_one()
-    if attributes := _returned(wanted, write, written):
+    reply = meter.for_one_table()
+    if attributes := _returned_attributes(wanted, write, written):
         reply["Attributes"] = attributes
     for (metrics,) in collection_metrics(request, [write]).get("ItemCollectionMetrics", {}).values():
         reply["ItemCollectionMetrics"] = metrics
     return reply
 
 
-def _returned(wanted: str, write: Write, written: Written) -> Item | None:
+def _returned_attributes(wanted: str, write: Write, written: Written) -> Item | None:
     item = written.old if wanted.endswith("OLD") else written.new
     if wanted == "NONE" or item is None:
         return None

@@ -10,7 +10,7 @@ from quorate.api.dynamodb.shapes import list_of, map_of, one_of, structure
 from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.key_ranges import KeyCondition
-from quorate.data.tables.values import SCALARS, SETS, TYPES, Value, check_name, checked, comparable, kind_of
+from quorate.data.tables.values import SCALARS, SETS, TYPES, Value, canonical_value, check_name, comparable, kind_of
 
 _OPERATORS: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "IN": ("IN", SCALARS),
@@ -84,7 +84,10 @@ def _expectation(name: str, given: Document) -> Document:
 
 
 def _comparison(given: Document) -> tuple[str, list[Value]]:
-    operator, values = given["ComparisonOperator"], [checked(value) for value in given.get("AttributeValueList", ())]
+    operator, values = (
+        given["ComparisonOperator"],
+        [canonical_value(value) for value in given.get("AttributeValueList", ())],
+    )
     count = {"NULL": 0, "NOT_NULL": 0, "BETWEEN": 2, "IN": max(1, len(values))}.get(operator, 1)
     if len(values) != count:
         raise invalid_parameter(f"Invalid number of argument(s) for the {operator} ComparisonOperator")
@@ -110,7 +113,7 @@ def actions_of(given: Mapping[str, Document]) -> list[Action]:
                 raise invalid_parameter("Only DELETE action is allowed when no attribute value is specified")
             actions.append(Action("REMOVE", path))
             continue
-        value = checked(update["Value"])
+        value = canonical_value(update["Value"])
         kind = kind_of(value)
         if verb == "DELETE" and kind not in SETS:
             raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")

@@ -9,7 +9,7 @@ from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, Meter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.items import projected
+from quorate.api.dynamodb.items import apply_projection
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_tag
@@ -190,7 +190,7 @@ def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
     return ", ".join([name for name in names if name not in held])
 
 
-async def selected(
+async def filter_and_project(
     call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None, meter: Meter
 ) -> list[Item]:
     """Filter and project the items of a page, and add their capacity to `meter`."""
@@ -210,7 +210,7 @@ async def selected(
             else:
                 is_met = condition is None or holds(condition, judged)
             if is_met:
-                items.append(projected(item if fetches else entry, clauses))
+                items.append(apply_projection(item if fetches else entry, clauses))
                 if fetches and not items[-1].keys() <= entry.keys():
                     meter.read_item(table, item, consistent)
             yield
@@ -223,8 +223,8 @@ async def _reply(
     call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None
 ) -> Document:
     meter = Meter(request)
-    items = await selected(call, request, clauses, page, table, index, meter)
-    reply: Document = {"Count": len(items), "ScannedCount": len(page.items), **meter.of_one()}
+    items = await filter_and_project(call, request, clauses, page, table, index, meter)
+    reply: Document = {"Count": len(items), "ScannedCount": len(page.items), **meter.for_one_table()}
     if request.get("Select") != "COUNT":
         reply["Items"] = items
     if page.full:

@@ -59,10 +59,10 @@ class _Entry:
 class Retries:
     def __init__(self) -> None:
         self._running: dict[bytes, _Entry] = {}
-        self._ended: OrderedDict[bytes, _Entry] = OrderedDict()
+        self._finished_requests: OrderedDict[bytes, _Entry] = OrderedDict()
         self._bytes = 0
 
-    async def once(
+    async def run_once(
         self, user: str, headers: Mapping[str, str], body: bytes, run: Callable[[Attempt | None], Operation[Reply]]
     ) -> Reply:
         """Return the reply of an earlier attempt at this request, or else call `run`, which must not raise."""
@@ -73,14 +73,14 @@ class Retries:
         numbered = _NUMBER.search(headers.get("amz-sdk-request", ""))
         entry = _Entry(int(numbered[1]) if numbered else 1)
         attempt = Attempt(key[:_ID_BYTES].hex(), is_retry=entry.number > 1)
-        earlier = self._running.get(key) or self._ended.get(key)
+        earlier = self._running.get(key) or self._finished_requests.get(key)
         if earlier is not None:
             if entry.number <= 1 and earlier.number <= 1:
                 return await run(attempt)  # Both are first attempts, so this client reuses its invocation ids.
             if earlier.reply is not None or key in self._running:
                 return earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
             attempt.is_retry = entry.number != earlier.number + 1
-            self._bytes -= self._ended.pop(key).size
+            self._bytes -= self._finished_requests.pop(key).size
         self._running[key] = entry
         reply = await run(attempt)
         del self._running[key]
@@ -89,16 +89,16 @@ class Retries:
         if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
-            self._keep(key, entry)
+            self._store_reply(key, entry)
         # An operation on a table has several steps, so it may be partly done after any error.
         elif reply.error in _TEMPORARY and not attempt.is_retry and not target.endswith("Table"):
-            self._keep(key, entry)
+            self._store_reply(key, entry)
         while entry.waiting:
             entry.waiting.pop()(reply)
         return reply
 
-    def _keep(self, key: bytes, entry: _Entry) -> None:
-        self._ended[key] = entry
+    def _store_reply(self, key: bytes, entry: _Entry) -> None:
+        self._finished_requests[key] = entry
         self._bytes += entry.size
         while self._bytes > KEPT_BYTES_MAX:
-            self._bytes -= self._ended.popitem(last=False)[1].size
+            self._bytes -= self._finished_requests.popitem(last=False)[1].size

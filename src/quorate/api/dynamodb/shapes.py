@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.limits import REQUEST_ELEMENTS_MAX
-from quorate.data.tables.values import malformed
+from quorate.data.tables.values import wrong_json_type
 
 _ERRORS_MAX: Final = 10
 _SHOWN_MAX: Final = 2_048
@@ -83,7 +83,7 @@ def map_of(element: Shape) -> Shape:
 def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
     """The request without null and unknown members, and with names in place of table ARNs. Raises `TableError`."""
     errors = _Errors()
-    request: dict[str, Any] = _checked(shape, given, "", errors)
+    request: dict[str, Any] = _check_value(shape, given, "", errors)
     if errors and given.get("TableName") == "" and None not in request.values():
         raise violations(next((error for error in errors if " at 'tableName' " in error), errors[0]))
     if errors:
@@ -102,7 +102,7 @@ def violations(*errors: str) -> TableError:
 
 
 def violation(value: Any, place: str, rule: str) -> str:
-    quoted = "null" if value is None else f"'{value if isinstance(value, str) else shown(value)}'"
+    quoted = "null" if value is None else f"'{value if isinstance(value, str) else quote_value(value)}'"
     return f"Value {quoted} at '{place}' failed to satisfy constraint: Member must {rule}"
 
 
@@ -111,38 +111,41 @@ def unquoted_violation(place: str, rule: str) -> TableError:
     return violations(f"Value at '{place}' failed to satisfy constraint: Member must {rule}")
 
 
-def shown(value: Any, shape: Shape | None = None) -> str:
+def quote_value(value: Any, shape: Shape | None = None) -> str:
     """Quote the beginning of an unvalidated value for an error. Given a shape, use Java's format as DynamoDB does."""
     if shape is not None:
         if shape.members is not None and isinstance(value, dict):
-            members = [f"{_lowered(name)}={shown(value.get(name), one)}" for name, one in shape.members.items()]
+            members = [
+                f"{_lower_first_letter(name)}={quote_value(value.get(name), one)}"
+                for name, one in shape.members.items()
+            ]
             return f"{shape.name}({', '.join(members)})"
         if shape.kind is list and isinstance(value, list):
-            return f"[{_joined([shown(one, shape.element) for one in value[:_SHOWN_ELEMENTS_MAX]])}]"
+            return f"[{_join_for_error([quote_value(one, shape.element) for one in value[:_SHOWN_ELEMENTS_MAX]])}]"
         if shape.kind is dict and isinstance(value, dict):
             first = islice(value.items(), _SHOWN_ELEMENTS_MAX)
-            return f"{{{_joined([f'{key}={shown(one, shape.element)}' for key, one in first])}}}"
+            return f"{{{_join_for_error([f'{key}={quote_value(one, shape.element)}' for key, one in first])}}}"
     return (value if isinstance(value, str) else msgspec.json.encode(value).decode())[:_SHOWN_MAX]
 
 
-def _joined(elements: list[str]) -> str:
+def _join_for_error(elements: list[str]) -> str:
     if len(elements) == _SHOWN_ELEMENTS_MAX:
         elements[-1] = "..."
     text = ", ".join(elements)
     return text if len(text) <= _SHOWN_MAX else f"{text[: _SHOWN_MAX // 2]} ... {text[-_SHOWN_MAX // 4 :]}"
 
 
-def _lowered(name: str) -> str:
+def _lower_first_letter(name: str) -> str:
     return name[0].lower() + name[1:]
 
 
-def _checked(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
+def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
     if value is None:
         errors.append(violation(None, place, "not be null"))
         return None
     if type(value) is not shape.kind:
         if type(value) not in (int, float) or shape.kind not in (int, float):
-            raise malformed(value, shape.kind)
+            raise wrong_json_type(value, shape.kind)
         value = int(value)
     if shape.members is not None:
         return _checked_members(shape, value, place and f"{place}.", errors)
@@ -150,7 +153,7 @@ def _checked(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
         value, errors.arns = arn[1], {**errors.arns, arn[1]: value}
     if len(errors) < _ERRORS_MAX:
         for rule in _broken_rules(shape, value):
-            errors.append(violation(shown(value, shape), place, rule))
+            errors.append(violation(quote_value(value, shape), place, rule))
     element = shape.element
     if element is None or len(errors) >= _ERRORS_MAX:
         return value
@@ -158,8 +161,8 @@ def _checked(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
     if errors.elements > REQUEST_ELEMENTS_MAX:
         raise too_many_elements()
     if shape.kind is list:
-        return [_checked(element, one, f"{place}.{at}.member", errors) for at, one in enumerate(value, start=1)]
-    return {key: _checked(element, one, f"{place}.{key[:_SHOWN_MAX]}.member", errors) for key, one in value.items()}
+        return [_check_value(element, one, f"{place}.{at}.member", errors) for at, one in enumerate(value, start=1)]
+    return {key: _check_value(element, one, f"{place}.{key[:_SHOWN_MAX]}.member", errors) for key, one in value.items()}
 
 
 def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _Errors) -> dict[str, Any]:
@@ -167,12 +170,12 @@ def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _
     for name, member in (shape.members or {}).items():
         value = given.get(name)
         if value is not None or name in shape.required:
-            is_fine = type(value) is member.kind and _is_plainly_fine(member, value)
-            found[name] = value if is_fine else _checked(member, value, prefix + _lowered(name), errors)
+            is_fine = type(value) is member.kind and _passes_fast_check(member, value)
+            found[name] = value if is_fine else _check_value(member, value, prefix + _lower_first_letter(name), errors)
     return found
 
 
-def _is_plainly_fine(shape: Shape, value: Any) -> bool:
+def _passes_fast_check(shape: Shape, value: Any) -> bool:
     """A fast check for the usual parameters. If it returns False, the value needs the full check."""
     if shape.is_name:
         return (shape.low or 0) <= len(value) <= (shape.high or 0) and _NAME.fullmatch(value) is not None

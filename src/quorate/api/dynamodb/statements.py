@@ -25,7 +25,7 @@ from quorate.api.dynamodb.call import (
     Operation,
     ReadResult,
 )
-from quorate.api.dynamodb.capacity import CAPACITY, Meter, summed
+from quorate.api.dynamodb.capacity import CAPACITY, Meter, sum_capacity
 from quorate.api.dynamodb.clauses import Clauses
 from quorate.api.dynamodb.shapes import Shape, checked_request, list_of, one_of, structure
 from quorate.base.errors import CallerError, Forbidden
@@ -41,35 +41,35 @@ from quorate.data.tables.values import TOO_DEEP, Item, checked_item, depth_of
 
 _KINDS: Final = {"UPDATE": writes.UPDATE, "DELETE": writes.DELETE_ITEM, "EXISTS": writes.CHECK}
 _NO_KEY: Final = "Where clause does not contain a mandatory equality on all key attributes"
-_MIXED: Final = "Read and write statements cannot be mixed in one request. Send them separately"
+_MIXED_STATEMENTS: Final = "Read and write statements cannot be mixed in one request. Send them separately"
 _BAD_TOKEN: Final = "Given NextToken is not valid. Send it unchanged, with the same statement and parameters"
 _NAMES: Final = structure(TableName=TABLE_NAME, IndexName=NAME)
 _DIGEST_BYTES: Final = 8
 _FAILURE_CODES: Final = {"overloaded": "ThrottlingError", "caller": "ValidationError"}
 
 
-class _Single(NamedTuple):
+class _SingleItemStatement(NamedTuple):
     """A statement that names one item."""
 
     table: Table
     key: Item
     clauses: Clauses
-    write: items.Parsed | None = None
+    write: items.ParsedWrite | None = None
 
 
 async def execute_statement(call: Call, request: Document) -> Document:
-    statement = _parsed(request)
+    statement = _parse_request(request)
     request["TableName"] = statement.table  # For the audit log.
     if statement.verb == "SELECT":
         return ReadResult(await _select(call, request, statement))
-    single = await _single(call, request, statement)
+    single = await _single_item_statement(call, request, statement)
     assert single.write is not None, "only a SELECT has none"
     reply = await items.apply_write(call, single.write)
     attributes = reply.get("Attributes")
     return {"Items": [attributes] if attributes else [], **_capacity_in(reply)}
 
 
-def _parsed(request: Document, in_transaction: bool = False) -> Statement:
+def _parse_request(request: Document, in_transaction: bool = False) -> Statement:
     statement = parse_statement(request["Statement"], request.get("Parameters", ()))
     if statement.verb == "EXISTS" and not in_transaction:
         raise invalid("EXISTS can only be used in ExecuteTransaction write requests.")
@@ -83,7 +83,7 @@ def _capacity_in(reply: Document) -> Document:
     return {name: value for name, value in reply.items() if name == "ConsumedCapacity"}
 
 
-async def _single(call: Call, request: Document, statement: Statement) -> _Single:
+async def _single_item_statement(call: Call, request: Document, statement: Statement) -> _SingleItemStatement:
     """Translate a statement that must name a whole primary key. Raises `TableError`."""
     verb = statement.verb
     if statement.index_name is not None:
@@ -94,18 +94,20 @@ async def _single(call: Call, request: Document, statement: Statement) -> _Singl
     options = {**request, "TableName": table.name, "ReturnValues": statement.returning}
     if verb == "INSERT":
         item, clauses = _inserted_item(table, statement), Clauses(absent)
-        return _Single(table, item, clauses, items.Parsed(writes.PUT, options, item, clauses, is_insert=True))
+        return _SingleItemStatement(
+            table, item, clauses, items.ParsedWrite(writes.PUT, options, item, clauses, is_insert=True)
+        )
     found = statement_keys.single_key(table, statement.where)
     if found is None:
         raise invalid(_NO_KEY)
     key, rest = found
     if verb == "SELECT":
-        return _Single(table, key, Clauses(rest, projection=statement.projection, is_flat=True))
+        return _SingleItemStatement(table, key, Clauses(rest, projection=statement.projection, is_flat=True))
     if verb == "DELETE":  # Deleting an absent item succeeds, whatever the condition.
         clauses = Clauses(rest and syntax.Call("OR", (absent, rest)))
     else:
         clauses = Clauses(exists if rest is None else syntax.Call("AND", (exists, rest)), statement.actions)
-    return _Single(table, key, clauses, items.Parsed(_KINDS[verb], options, key, clauses))
+    return _SingleItemStatement(table, key, clauses, items.ParsedWrite(_KINDS[verb], options, key, clauses))
 
 
 def _inserted_item(table: Table, statement: Statement) -> Item:
@@ -120,12 +122,12 @@ def _inserted_item(table: Table, statement: Statement) -> Item:
     return item
 
 
-async def _read_single(session: Session, request: Document, single: _Single) -> Document:
+async def _read_single(session: Session, request: Document, single: _SingleItemStatement) -> Document:
     """Read one item, and return a reply like that of GetItem."""
     read = await items.read_item(session, await session.get(single.table.key_of(single.key)), single.clauses)
     meter = Meter(request)
     meter.read(single.table, read.size, request.get("ConsistentRead", False))
-    return ({} if read.shown is None else {"Item": read.shown}) | meter.of_one()
+    return ({} if read.shown is None else {"Item": read.shown}) | meter.for_one_table()
 
 
 async def _select(call: Call, request: Document, statement: Statement) -> Document:
@@ -134,7 +136,7 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
     table, index = await queries.target_of(call, named, clauses, start)
     descending, reverse = statement_keys.directions((index or table).schema, statement.where, statement.order)
     if index is None and start is None and statement_keys.single_key(table, statement.where):
-        reply = await _read_single(call.session, request, await _single(call, request, statement))
+        reply = await _read_single(call.session, request, await _single_item_statement(call, request, statement))
         return {"Items": [reply["Item"]] if "Item" in reply else [], **_capacity_in(reply)}
     parts = statement_keys.queries_of(table, index, statement.where, descending)
     if parts is not None:
@@ -142,16 +144,18 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
         parts = parts if start is None else _remaining(parts, indexes.place_of(table, index, start), reverse)
     meter, found, size, limit = Meter(request), list[Item](), 0, queries.limit_of(request)
     meter.include(table)
-    for part in [None] if parts is None else statement_keys.narrowed(table, index, statement.where, parts, reverse):
+    for part in (
+        [None] if parts is None else statement_keys.split_by_sort_key(table, index, statement.where, parts, reverse)
+    ):
         if part is None:
             page = await queries.scan_page(call, table, index, start, limit)
         else:
             page = await queries.query_page(call, table, index, part.partition_key, part.places, reverse, limit)
-        found += await queries.selected(call, request, clauses, page, table, index, meter)
+        found += await queries.filter_and_project(call, request, clauses, page, table, index, meter)
         size, limit = size + page.size, limit - len(page.items)
         if page.full or size >= limits.PAGE_BYTES_MAX:
-            return {"Items": found, **meter.of_one(), **_continuation(request, table, index, page.items[-1])}
-    return {"Items": found, **meter.of_one()}
+            return {"Items": found, **meter.for_one_table(), **_continuation(request, table, index, page.items[-1])}
+    return {"Items": found, **meter.for_one_table()}
 
 
 def _remaining(parts: list[statement_keys.Query], start: bytes, reverse: bool) -> list[statement_keys.Query]:
@@ -190,15 +194,15 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
     options = {name: value for name, value in request.items() if name in CAPACITY}
     entries = [{**entry, **options} for entry in request["Statements"]]
     responses: list[Document] = [{} for _ in entries]
-    singles: dict[int, _Single] = {}
+    singles: dict[int, _SingleItemStatement] = {}
     verbs: list[str] = []
     for at, entry in enumerate(entries):
         await call.session.database.long_steps.wait()
         try:
-            statement = _parsed(entry)
+            statement = _parse_request(entry)
             verbs.append(statement.verb)
             request["TableName"] = responses[at]["TableName"] = statement.table
-            singles[at] = await _single(call, entry, statement)
+            singles[at] = await _single_item_statement(call, entry, statement)
         except CallerError as error:
             responses[at]["Error"] = _batch_error(error)
     is_read = _only_reads(verbs)
@@ -222,7 +226,7 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
         consumed += _capacity_in(result).values()
         if (item := result.get("Item", result.get("Attributes"))) is not None:
             responses[at]["Item"] = item
-    reply = {"Responses": responses, **({"ConsumedCapacity": summed(consumed)} if consumed else {})}
+    reply = {"Responses": responses, **({"ConsumedCapacity": sum_capacity(consumed)} if consumed else {})}
     return ReadResult(reply) if is_read else reply
 
 
@@ -238,19 +242,19 @@ def _batch_error(error: Exception) -> Document:
 def _only_reads(verbs: Sequence[str]) -> bool:
     """True if all statements are reads, and False if none is. Raises `TableError` if they are mixed."""
     if 0 < verbs.count("SELECT") < len(verbs):
-        raise invalid(_MIXED)
+        raise invalid(_MIXED_STATEMENTS)
     return "SELECT" in verbs
 
 
 async def execute_transaction(call: Call, request: Document) -> Document:
-    entries, results, verbs = request["TransactStatements"], list[_Single | Mismatch](), []
+    entries, results, verbs = request["TransactStatements"], list[_SingleItemStatement | Mismatch](), []
     for entry in entries:
         await call.session.database.long_steps.wait()
-        statement = _parsed(entry, in_transaction=True)
+        statement = _parse_request(entry, in_transaction=True)
         verbs.append(statement.verb)
         request["TableName"] = statement.table
         try:
-            results.append(await _single(call, entry, statement))
+            results.append(await _single_item_statement(call, entry, statement))
         except Mismatch as error:
             results.append(error)
     is_read, singles = _only_reads(verbs), transactions.without_mismatches(results)

@@ -17,7 +17,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.tables import deleted_streams, limits, streams
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.storage import trusted
+from quorate.data.tables.storage import privileged_session
 from quorate.data.tables.table import Stream, Table, bucket_of
 
 _STREAM_ARN: Final = re.compile(TABLE_ARN.pattern + r"/stream/([^/|]+)")
@@ -31,7 +31,7 @@ _CLOSING_MS: Final = 15_000
 _EXPIRY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
 
 
-class _Found(NamedTuple):
+class _LocatedStream(NamedTuple):
     """A stream, and the place where it is stored."""
 
     table: Table
@@ -62,7 +62,7 @@ async def list_streams(call: Call, request: Document) -> Document:
         raise invalid("Invalid ExclusiveStartStreamArn")
     after = ("", 0) if start is None else (start[1], created_ms_of(start[2]))
     live = [await call.catalog.find(call.session, name)] if name else [*await call.catalog.all(call.session)]
-    tables = [*filter(None, live), *await deleted_streams.listed(call.session, name, after, limit + 1)]
+    tables = [*filter(None, live), *await deleted_streams.list_streams(call.session, name, after, limit + 1)]
     if name and not tables:
         raise not_found(f"Table: {name} not found")
     kept = {
@@ -79,7 +79,9 @@ async def list_streams(call: Call, request: Document) -> Document:
     return {"Streams": found[:limit], **more}
 
 
-async def _with_stream(call: Call, arn: str, read: Callable[[_Found], sessions.Operation[Document]]) -> Document:
+async def _with_stream(
+    call: Call, arn: str, read: Callable[[_LocatedStream], sessions.Operation[Document]]
+) -> Document:
     """Find a stream and read it. If its table is dropped in between, the stream has moved, so read it again."""
     match, node = _STREAM_ARN.fullmatch(arn), call.catalog.node
     if match is None:
@@ -97,7 +99,7 @@ async def _with_stream(call: Call, arn: str, read: Callable[[_Found], sessions.O
     raise Failed(Failure("unavailable", "the table was deleted or replaced during the request; try again"))
 
 
-async def _find(call: Call, arn: str, name: str, label: str) -> _Found:
+async def _find(call: Call, arn: str, name: str, label: str) -> _LocatedStream:
     session = call.session
     for is_copy in (False, True):
         if is_copy:
@@ -106,7 +108,7 @@ async def _find(call: Call, arn: str, name: str, label: str) -> _Found:
             table = await call.catalog.find(session, name)
         for stream in table.streams if table else ():
             if table and stream_label(stream) == label and stream.is_kept(session.now_ms()):
-                return _Found(table, stream, trusted(session) if is_copy else session, is_copy)
+                return _LocatedStream(table, stream, privileged_session(session) if is_copy else session, is_copy)
     raise not_found(f"Stream: {arn} not found")
 
 
@@ -118,7 +120,7 @@ async def describe_stream(call: Call, request: Document) -> Document:
     return await _with_stream(call, request["StreamArn"], partial(_description, request))
 
 
-async def _description(request: Document, found: _Found) -> Document:
+async def _description(request: Document, found: _LocatedStream) -> Document:
     table, stream, session, _ = found
     after, limit = request.get("ExclusiveStartShardId", ""), request.get("Limit", _LISTED_MAX)
     # Shards never split, so none has children.
@@ -153,7 +155,7 @@ async def get_shard_iterator(call: Call, request: Document) -> Document:
     return await _with_stream(call, request["StreamArn"], partial(_new_iterator, request))
 
 
-async def _new_iterator(request: Document, found: _Found) -> Document:
+async def _new_iterator(request: Document, found: _LocatedStream) -> Document:
     kind, stream, session = request["ShardIteratorType"], found.stream, found.session
     if request["ShardId"] not in _shard_ids(stream):
         raise not_found(f"Shard: {request['ShardId']} in Stream: {request['StreamArn']} not found")
@@ -180,7 +182,7 @@ async def get_records(call: Call, request: Document) -> Document:
     if now_ms - issued_ms > limits.ITERATOR_TTL_MS:
         raise TableError("ExpiredIteratorException", "Iterator expired. An iterator is valid for 15 minutes")
 
-    async def read(found: _Found) -> Document:
+    async def read(found: _LocatedStream) -> Document:
         table, stream, session, _ = found
         if shard >= stream.shards:
             raise invalid("Invalid ShardIterator")

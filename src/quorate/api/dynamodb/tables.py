@@ -107,7 +107,7 @@ async def list_tables(call: Call, request: Document) -> Document:
     return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
 
 
-async def _tagged(call: Call, request: Document) -> Table:
+async def _table_for_tags(call: Call, request: Document) -> Table:
     arn = request["ResourceArn"]
     match = TABLE_ARN.fullmatch(arn)
     if not arn.startswith("arn:"):
@@ -121,7 +121,7 @@ async def _tagged(call: Call, request: Document) -> Table:
 
 
 async def tag_resource(call: Call, request: Document) -> Document:
-    name = (await _tagged(call, request)).name
+    name = (await _table_for_tags(call, request)).name
     if not request["Tags"]:
         raise invalid("Atleast one Tag needs to be provided as Input.")
     await call.catalog.change(call.session, name, lambda table: definitions.with_tags(table, request["Tags"]))
@@ -129,7 +129,7 @@ async def tag_resource(call: Call, request: Document) -> Document:
 
 
 async def untag_resource(call: Call, request: Document) -> Document:
-    name, removed = (await _tagged(call, request)).name, set(request["TagKeys"])
+    name, removed = (await _table_for_tags(call, request)).name, set(request["TagKeys"])
     if not removed:
         raise invalid("Atleast one Tag Key needs to be provided as Input.")
 
@@ -141,7 +141,9 @@ async def untag_resource(call: Call, request: Document) -> Document:
 
 
 async def list_tags_of_resource(call: Call, request: Document) -> Document:
-    return {"Tags": [{"Key": key, "Value": value} for key, value in (await _tagged(call, request)).tags.items()]}
+    return {
+        "Tags": [{"Key": key, "Value": value} for key, value in (await _table_for_tags(call, request)).tags.items()]
+    }
 
 
 async def update_time_to_live(call: Call, request: Document) -> Document:
@@ -195,7 +197,7 @@ async def list_contributor_insights(call: Call, request: Document) -> Document:
 
 
 async def get_resource_policy(call: Call, request: Document) -> Document:
-    await _tagged(call, request)
+    await _table_for_tags(call, request)
     raise TableError(
         "PolicyNotFoundException",
         f"Resource-based policy not found for the provided ResourceArn: {request['ResourceArn']}",
@@ -266,7 +268,7 @@ _CREATE: Final = structure(
     Tags=_TAGS,
 )
 _UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))
-_NAMED: Final = required(TableName=_TABLE_NAME)
+_TABLE_NAME_REQUEST: Final = required(TableName=_TABLE_NAME)
 _ARN: Final = Shape(str, 1, 1_283)
 _TIME_TO_LIVE: Final = required(
     TableName=TABLE_NAME, TimeToLiveSpecification=required(Enabled=FLAG, AttributeName=_ATTRIBUTE)
@@ -278,17 +280,17 @@ _BACKUPS: Final = required(TableName=TABLE_NAME, PointInTimeRecoverySpecificatio
 OPERATIONS: Final = {
     "CreateTable": Operation(create_table, _CREATE, is_audited=True),
     "UpdateTable": Operation(update_table, _UPDATE, is_audited=True),
-    "DeleteTable": Operation(delete_table, _NAMED, is_audited=True),
-    "DescribeTable": Operation(describe_table, _NAMED),
+    "DeleteTable": Operation(delete_table, _TABLE_NAME_REQUEST, is_audited=True),
+    "DescribeTable": Operation(describe_table, _TABLE_NAME_REQUEST),
     "ListTables": Operation(list_tables, structure(Limit=Shape(int, 1, _LISTED_MAX), ExclusiveStartTableName=NAME)),
     "TagResource": Operation(tag_resource, required(ResourceArn=_ARN, Tags=_TAGS)),
     "UntagResource": Operation(untag_resource, required(ResourceArn=_ARN, TagKeys=list_of(_TAG_KEY))),
     "ListTagsOfResource": Operation(list_tags_of_resource, required(ResourceArn=_ARN)),
     "UpdateTimeToLive": Operation(update_time_to_live, _TIME_TO_LIVE, is_audited=True),
-    "DescribeTimeToLive": Operation(describe_time_to_live, _NAMED),
-    "DescribeContinuousBackups": Operation(continuous_backups, _NAMED),
+    "DescribeTimeToLive": Operation(describe_time_to_live, _TABLE_NAME_REQUEST),
+    "DescribeContinuousBackups": Operation(continuous_backups, _TABLE_NAME_REQUEST),
     "UpdateContinuousBackups": Operation(continuous_backups, _BACKUPS),
-    "DescribeKinesisStreamingDestination": Operation(describe_kinesis_streaming_destination, _NAMED),
+    "DescribeKinesisStreamingDestination": Operation(describe_kinesis_streaming_destination, _TABLE_NAME_REQUEST),
     "DescribeContributorInsights": Operation(
         describe_contributor_insights, structure("TableName", TableName=TABLE_NAME, IndexName=NAME)
     ),

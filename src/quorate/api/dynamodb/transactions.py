@@ -11,7 +11,7 @@ import msgspec
 from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
 from quorate.api.dynamodb.clauses import NAMES, Clauses, clauses_of
-from quorate.api.dynamodb.items import CONDITION, Parsed, checked_write, parsed_write, read_item
+from quorate.api.dynamodb.items import CONDITION, ParsedWrite, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import Shape, list_of, required, structure
 from quorate.data.keys import Key
 from quorate.data.tables import limits, reads, writes
@@ -40,7 +40,7 @@ async def transact_write_items(call: Call, request: Document) -> Document:
     return await write_together(call, request, request["TransactItems"], parsed)
 
 
-async def write_together(call: Call, request: Document, entries: list[Document], parsed: list[Parsed]) -> Document:
+async def write_together(call: Call, request: Document, entries: list[Document], parsed: list[ParsedWrite]) -> Document:
     """Apply writes as one transaction. `entries` are the same writes as they were sent, which the token must match."""
     checked = without_mismatches([await _checked_entry(call, entry) for entry in parsed])
     _check_distinct([write.key for write in checked])
@@ -57,10 +57,12 @@ async def write_together(call: Call, request: Document, entries: list[Document],
         elif meter.is_wanted:
             stored = await load(call.session, write.key, ITEMS)
             meter.read_item(write.table, stored, consistent=True)
-    return meter.of_all() | collection_metrics(request, [write for write in checked if write.kind != writes.CHECK])
+    return meter.for_all_tables() | collection_metrics(
+        request, [write for write in checked if write.kind != writes.CHECK]
+    )
 
 
-async def _parsed_entry(call: Call, entry: Document) -> Parsed:
+async def _parsed_entry(call: Call, entry: Document) -> ParsedWrite:
     if not entry:
         raise invalid("Invalid Request: TransactWriteRequest should contain Delete or Put or Update request")
     if len(entry) > 1:
@@ -70,7 +72,7 @@ async def _parsed_entry(call: Call, entry: Document) -> Parsed:
     return parsed_write(_KINDS[member], request)
 
 
-async def _checked_entry(call: Call, parsed: Parsed) -> Write | Mismatch:
+async def _checked_entry(call: Call, parsed: ParsedWrite) -> Write | Mismatch:
     await call.session.pause()
     try:
         return await checked_write(call, parsed)
@@ -126,7 +128,7 @@ async def read_together(call: Call, request: Document, gets: Sequence[tuple[Tabl
             raise invalid(writes.TRANSACTION_TOO_LARGE)
         meter.read(table, read.size, consistent=True)
         responses.append({} if read.shown in (None, _NO_ATTRIBUTES) else {"Item": read.shown})
-    return {"Responses": responses, **meter.of_all()}
+    return {"Responses": responses, **meter.for_all_tables()}
 
 
 async def _checked_get(call: Call, get: Document) -> tuple[Table, Item] | Mismatch:

@@ -76,11 +76,11 @@ class HttpConnection(web.RequestHandler):
         self._body_since_ms: float | None = None
         self._writing_since_ms: float | None = None
         self._progress_bytes = 0
-        self._untaken: bytes | None = b""
+        self._unhandled_bytes: bytes | None = b""
         """Received bytes that no `direct` request has consumed yet. It is None once aiohttp has taken over the
         connection."""
         self._direct_head: direct.Head | None = None
-        """The head of the request in `_untaken`, while its body is arriving."""
+        """The head of the request in `_unhandled_bytes`, while its body is arriving."""
         self._is_answering = self._is_closing = False
         self._has_had_request = False
         """True once aiohttp has had a request. Before that, its task may not have started, and so has no `_waiter`."""
@@ -113,27 +113,27 @@ class HttpConnection(web.RequestHandler):
     def data_received(self, data: bytes) -> None:
         self._received_ms = self._server.now_ms
         self._progress_bytes += len(data)
-        if self._untaken is None:
-            self._pass_on(data)
+        if self._unhandled_bytes is None:
+            self._hand_to_aiohttp(data)
             return
-        self._untaken += data
+        self._unhandled_bytes += data
         if not self._is_answering:
-            self._take(self._untaken)
+            self._handle_request_bytes(self._unhandled_bytes)
         elif self.transport is not None:
             self.transport.pause_reading()
 
-    def _take(self, data: bytes) -> None:
+    def _handle_request_bytes(self, data: bytes) -> None:
         """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
         head = self._direct_head or direct.head_of(data)
         endpoint = head and self._server.dynamodb()
         if head is None or endpoint is None or len(data) > head.total_size or self._writing_since_ms is not None:
-            self._untaken = self._direct_head = self._body_since_ms = None
-            self._pass_on(data)
+            self._unhandled_bytes = self._direct_head = self._body_since_ms = None
+            self._hand_to_aiohttp(data)
         elif len(data) < head.total_size:
             if self._direct_head is None:
                 self._direct_head, self._body_since_ms, self._progress_bytes = head, self._received_ms, 0
         else:
-            self._untaken, self._direct_head, self._body_since_ms, self._is_answering = b"", None, None, True
+            self._unhandled_bytes, self._direct_head, self._body_since_ms, self._is_answering = b"", None, None, True
             endpoint.answer_directly(self, head.headers, data[head.size :])
 
     def send_directly(self, status: int, fields: str, body: bytes, closes: bool) -> None:
@@ -149,16 +149,16 @@ class HttpConnection(web.RequestHandler):
         self._is_answering = False
         if closes:
             self.force_close()
-        elif self._untaken:  # The client has pipelined another request.
-            data, self._untaken = self._untaken, None
+        elif self._unhandled_bytes:  # The client has pipelined another request.
+            data, self._unhandled_bytes = self._unhandled_bytes, None
             transport.resume_reading()
-            self._pass_on(data)
+            self._hand_to_aiohttp(data)
 
     def close(self) -> None:
         self._is_closing = True
         super().close()
 
-    def _pass_on(self, data: bytes) -> None:
+    def _hand_to_aiohttp(self, data: bytes) -> None:
         if not self.between_requests():
             super().data_received(data)
             return
@@ -353,7 +353,7 @@ class ServerState:
         self.local = local  # Set if `quorate up` has started this node.
         self.now_ms = clock.monotonic_ms()  # Monotonic time at the last check for overdue connections.
         self.clients: dict[HttpConnection, None] = {}  # All connections, oldest first.
-        self._strangers: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
+        self._unauthenticated: dict[HttpConnection, None] = {}  # Connections without an authenticated request yet.
         self.memory = memory or ClientMemory(clock)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.held_bytes = 0  # The memory that all running requests have reserved.
@@ -378,18 +378,18 @@ class ServerState:
         if self.closing:
             return False
         if len(self.clients) >= self._connections_max:
-            if not self._strangers:
+            if not self._unauthenticated:
                 return False
-            oldest = next(iter(self._strangers))
+            oldest = next(iter(self._unauthenticated))
             self.forget(oldest)
             oldest.abort()
             self.store.count("strangers_dropped")
-        self.clients[connection] = self._strangers[connection] = None
+        self.clients[connection] = self._unauthenticated[connection] = None
         connection.login = self.logins.initial
         return True
 
     def forget(self, connection: HttpConnection) -> None:
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         if connection in self.clients:
             del self.clients[connection]
             if not self.clients:
@@ -401,8 +401,8 @@ class ServerState:
 
     def welcome(self, connection: HttpConnection, login: Login) -> None:
         """Record that a request on this connection was authenticated as `login`."""
-        if connection in self._strangers:
-            del self._strangers[connection]
+        if connection in self._unauthenticated:
+            del self._unauthenticated[connection]
             take_in_more(connection.transport)
         if login != connection.login:  # The user or the password has changed.
             connection.login = login

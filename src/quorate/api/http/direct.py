@@ -26,8 +26,10 @@ _LINE: Final = "POST / HTTP/1.1\r\n"
 _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))
 _FIELD: Final = re.compile(r"([^:]++): ++([^\r]*+)\r\n")
 _LENGTH: Final = re.compile(r"[1-9][0-9]{0,5}")
-_NEEDED: Final = frozenset(("host", "x-amz-target", "content-length"))
-_UNUSUAL: Final = frozenset(("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id", "origin"))
+_REQUIRED_HEADERS: Final = frozenset(("host", "x-amz-target", "content-length"))
+_UNUSUAL_HEADERS: Final = frozenset(
+    ("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id", "origin")
+)
 
 
 class Head(NamedTuple):
@@ -45,7 +47,7 @@ def head_of(data: bytes) -> Head | None:
     size = match.end()
     text = data[len(_LINE) : size - 2].decode()
     headers = CIMultiDict(_FIELD.findall(text))
-    if " \r" in text or not _are_usual(tuple(headers), len(headers)):
+    if " \r" in text or not _are_usual_headers(tuple(headers), len(headers)):
         return None
     length = headers["Content-Length"]
     if not _LENGTH.fullmatch(length) or int(length) > BODY_BYTES_MAX:
@@ -54,18 +56,18 @@ def head_of(data: bytes) -> Head | None:
 
 
 @lru_cache(maxsize=64)
-def _are_usual(names: tuple[str, ...], count: int) -> bool:
+def _are_usual_headers(names: tuple[str, ...], count: int) -> bool:
     distinct = {name.lower() for name in names}
-    return len(distinct) == count and distinct >= _NEEDED and distinct.isdisjoint(_UNUSUAL)
+    return len(distinct) == count and distinct >= _REQUIRED_HEADERS and distinct.isdisjoint(_UNUSUAL_HEADERS)
 
 
 def response(status: int, fields: str, body: bytes, now_ms: int, closes: bool) -> bytes:
     """Encode a whole response. `fields` are further header lines, each ending in CRLF."""
-    head = f"{_beginning(status, now_ms // 1000, closes)}{fields}Content-Length: {len(body)}\r\n\r\n"
+    head = f"{_status_line_and_date(status, now_ms // 1000, closes)}{fields}Content-Length: {len(body)}\r\n\r\n"
     return head.encode() + body
 
 
 @lru_cache(maxsize=8)
-def _beginning(status: int, now_s: int, closes: bool) -> str:
+def _status_line_and_date(status: int, now_s: int, closes: bool) -> str:
     line, closing = f"HTTP/1.1 {status} {HTTPStatus(status).phrase}", "Connection: close\r\n" if closes else ""
     return f"{line}\r\nDate: {formatdate(now_s, usegmt=True)}\r\nServer: Quorate\r\n{closing}"

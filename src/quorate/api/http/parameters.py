@@ -94,7 +94,7 @@ def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:
     return values
 
 
-def _checked(check: Callable[[bytes], None], text: bytes) -> bytes:
+def _validate_text(check: Callable[[bytes], None], text: bytes) -> bytes:
     check(text)
     return text
 
@@ -143,19 +143,19 @@ def page_cursor(description: str, name: str = "cursor", place: Place = "query") 
 BUCKET = Parameter(
     "bucket", "path",
     f"A bucket's name: 1 to {BUCKET_NAME_BYTES_MAX} bytes, percent-encoded, without colons and control characters.",
-    partial(_checked, check_bucket_name),
+    partial(_validate_text, check_bucket_name),
     {"type": "string", "minLength": 1, "maxLength": BUCKET_NAME_BYTES_MAX}, "carts",
 )  # fmt: skip
 OF_BUCKET = replace(BUCKET, place="query", description="A bucket's name; without it, one that has the defaults.")
 KEY = Parameter(
     "key", "path",
     f"A key: any bytes, up to {KEY_BYTES_MAX}, percent-encoded; a slash in it is written %2F.",
-    partial(_checked, check_key), {"type": "string", "maxLength": KEY_BYTES_MAX}, "alice",
+    partial(_validate_text, check_key), {"type": "string", "maxLength": KEY_BYTES_MAX}, "alice",
 )  # fmt: skip
 ELEMENT = Parameter(
     "cell", "path",
     f"A hash's field, or a member of a set or sorted set: any bytes, up to {ELEMENT_NAME_BYTES_MAX}, percent-encoded.",
-    partial(_checked, lambda name: check_element_name(len(name))),
+    partial(_validate_text, lambda name: check_element_name(len(name))),
     {"type": "string", "maxLength": ELEMENT_NAME_BYTES_MAX}, "milk",
 )  # fmt: skip
 ELEMENT_TYPE = _choice(

@@ -39,8 +39,8 @@ from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
 
 EXEC: Final = b"EXEC"
-_PUBLISHING: Final = ("publish", "spublish")
-_LOADING: Final = ("script", "function")
+_PUBLISH_COMMANDS: Final = ("publish", "spublish")
+_SCRIPT_COMMANDS: Final = ("script", "function")
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
 _IN_THE_MIDDLE: Final = (
@@ -53,7 +53,7 @@ _TOO_MANY_REPLIES: Final = (
 )
 
 
-class _Use(NamedTuple):
+class _KeyUsage(NamedTuple):
     """How a command uses the keys of `conflicts=none` buckets."""
 
     name: str
@@ -76,7 +76,7 @@ class _Plan(NamedTuple):
     again_bytes: int
 
 
-class _Uses:
+class _KeyUsages:
     """The keys that some commands read and write."""
 
     def __init__(self) -> None:
@@ -84,14 +84,14 @@ class _Uses:
         """Whether each key is written. The key None stands for all keys."""
         self._writes = False
 
-    def add(self, use: _Use) -> None:
+    def add(self, use: _KeyUsage) -> None:
         for key in [None] if use.keys is None else use.keys:
             self._written[key] = use.writes or self._written.get(key, False)
         if use.reads_any:
             self._written.setdefault(None, False)
         self._writes = self._writes or use.writes
 
-    def depend_on(self, use: _Use) -> bool:
+    def depend_on(self, use: _KeyUsage) -> bool:
         """True if the order between these commands and `use` matters."""
         if use.keys is None or use.reads_any:
             return self._writes or (use.writes and bool(self._written))
@@ -157,11 +157,11 @@ def _plan(
     return _Plan(transaction, first, again, (yield from _held_bytes(again)))
 
 
-def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _Use] | None]:
+def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _KeyUsage] | None]:
     """Return how each command uses keys, by its position, or None while a bucket is changing to `conflicts=none`."""
     table, properties = connection.server.commands.all, connection.store.bucket_properties
-    uses: dict[int, _Use] = {}
-    shared: dict[tuple[object, ...], _Use] = {}
+    uses: dict[int, _KeyUsage] = {}
+    shared: dict[tuple[object, ...], _KeyUsage] = {}
     known: set[bytes] = set()
     transactional: set[bytes] = set()
     names_left = _ARGUMENTS_PER_STEP
@@ -215,27 +215,27 @@ def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[byt
     return [connection.present_name(pattern) for pattern in given if b"*" in pattern]
 
 
-def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _Use | None:
+def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _KeyUsage | None:
     """Return how a command uses `conflicts=none` buckets, if it does. `keys` ends with `patterns` patterns of SORT."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
-    if command.name in _PUBLISHING or command.name in _LOADING:
-        return _Use(command.name, [], False, False)
+    if command.name in _PUBLISH_COMMANDS or command.name in _SCRIPT_COMMANDS:
+        return _KeyUsage(command.name, [], False, False)
     runs_on_copies = command.first_key and command.run is not None
     if command.lists and command.kind != NO_KEYS and "pubsub" not in command.flags and not runs_on_copies:
-        return _Use(command.name, None, writes, False)
+        return _KeyUsage(command.name, None, writes, False)
     registers = [key for key in keys if key[0] in transactional]
     if patterns:
         named = [key for key in keys[:-patterns] if key[0] in transactional]
         stores = len(keys) - patterns > 1 and keys[1] in named
-        return _Use(command.name, named, stores, len(registers) == len(keys), reads_any=True)
+        return _KeyUsage(command.name, named, stores, len(registers) == len(keys), reads_any=True)
     if command.run is not None and command.group == "scripting" and len(registers) == len(keys):
-        return _Use(command.name, keys, writes, True)  # A script may use keys that it does not name.
+        return _KeyUsage(command.name, keys, writes, True)  # A script may use keys that it does not name.
     if not registers:
         return None
-    return _Use(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
+    return _KeyUsage(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
-def _transaction_of(uses: dict[int, _Use], watching: bool, keys_max: int) -> Divided[_Transaction | None]:
+def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -> Divided[_Transaction | None]:
     """Select the commands of the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction({}, [], []), False
     for count, (place, use) in enumerate(uses.items()):
@@ -245,7 +245,7 @@ def _transaction_of(uses: dict[int, _Use], watching: bool, keys_max: int) -> Div
             blocks = blocks or use.blocks
             found.keys.update(dict.fromkeys(use.keys or ()))
             found.places.append(place)
-        elif use.name in _PUBLISHING:
+        elif use.name in _PUBLISH_COMMANDS:
             found.publishing.append(place)
     # A single command needs no transaction, unless it has too many keys to be atomic, or a PUBLISH depends on it.
     is_large = len(found.keys) > limits.ATOMIC_COMMAND_KEYS_MAX
@@ -254,12 +254,12 @@ def _transaction_of(uses: dict[int, _Use], watching: bool, keys_max: int) -> Div
 
 
 def _runs_first(
-    uses: dict[int, _Use], transaction: _Transaction | None, watched: Mapping[Key, Context]
+    uses: dict[int, _KeyUsage], transaction: _Transaction | None, watched: Mapping[Key, Context]
 ) -> Divided[int]:
     """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
     if transaction is None or len(transaction.places) == len(uses):
         return 0
-    inside, later, first = set(transaction.places), _Uses(), 0
+    inside, later, first = set(transaction.places), _KeyUsages(), 0
     for count, place in enumerate(reversed(uses)):
         use = uses[place]
         if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
@@ -272,7 +272,7 @@ def _runs_first(
             if watched or place > min(inside):
                 raise CallerError(_IN_THE_MIDDLE.format(use.name))
             first = place + 1
-        elif not first and not watched and use.name in _LOADING and place < transaction.places[0]:
+        elif not first and not watched and use.name in _SCRIPT_COMMANDS and place < transaction.places[0]:
             first = place + 1  # The transaction may call the script that it loads.
     return first
 
@@ -304,9 +304,9 @@ class _Batch:
         is_whole = len(self._bodies) == len(places)
         if self._header and failure is not None and (self._watched or is_whole):
             return encoded(failure)
-        return await slices.stepped(call, self._replying(call.connection, places))
+        return await slices.stepped(call, self._assemble_reply(call.connection, places))
 
-    def _replying(self, connection: RespConnection, places: range) -> Divided[bytes]:
+    def _assemble_reply(self, connection: RespConnection, places: range) -> Divided[bytes]:
         """Return the whole reply if all commands were in the transaction, or else have the connection run the rest."""
         is_complete = len(self._bodies) == len(places)
         known: list[bytes] = []
@@ -337,7 +337,7 @@ class _Batch:
             step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
             for place in places:
                 arguments = self._commands[place]
-                self._keep(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
+                self._store_reply(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
                 if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
                     raise CallerError(_TOO_MANY_REPLIES)
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
@@ -354,7 +354,7 @@ class _Batch:
         if failure is not None:
             reply = encoded(failure)
             for place in [*places, *(one for one in self._transaction.publishing if one >= self._first)]:
-                self._keep(call, place, reply)
+                self._store_reply(call, place, reply)
         return failure
 
     async def _run_at_leader(self, call: Call) -> None:
@@ -369,9 +369,9 @@ class _Batch:
             if one.name in ("eval", "eval_ro"):  # The client may call it by its digest next.
                 call.connection.server.scripts.receive(arguments[1])
         for place, body in zip(places, bodies, strict=True):
-            self._keep(call, place, body)
+            self._store_reply(call, place, body)
 
-    def _keep(self, call: Call, place: int, reply: bytes) -> None:
+    def _store_reply(self, call: Call, place: int, reply: bytes) -> None:
         more_bytes = len(reply) - len(self._bodies.get(place, b""))
         self._bodies[place] = reply
         self._bodies_bytes += more_bytes

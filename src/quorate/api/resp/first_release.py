@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.resp.options import NOT_SAID, TimeLimit
+from quorate.api.resp.options import NOT_GIVEN, TimeLimit
 from quorate.base.keyspace import DEFAULT_BUCKET, canonical_name, split_name
 
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
@@ -37,9 +37,9 @@ def after_handshake(client: int) -> int:
 def after_get(client: int, limit: TimeLimit) -> int:
     """Update the guess of a client's release after a KV.GET with this TIMEOUT."""
     limit_ms, sent_ms, _ = limit
-    if client == PRESUMED_FIRST and sent_ms == NOT_SAID:
+    if client == PRESUMED_FIRST and sent_ms == NOT_GIVEN:
         return client
-    if not limit_ms or sent_ms != NOT_SAID:
+    if not limit_ms or sent_ms != NOT_GIVEN:
         return LATER
     chosen_by_hand = limit_ms % 50 == 0 and limit_ms % 9 != 0
     return client if chosen_by_hand else FIRST

@@ -19,7 +19,7 @@ from quorate.interface.store import ClusterAdmin
 VALID_MS: Final = 1_000
 VALID_MS_MAX: Final = 600_000
 RETRY_MS_MAX: Final = 60_000
-REST: Final = 100
+VALIDITY_FACTOR: Final = 100
 """A count stays valid for this multiple of the time that it took."""
 PAGES_MAX: Final = 32
 WAITING_MAX: Final = 64
@@ -33,15 +33,15 @@ class KeyCounts:
         self.sizes: list[BucketSize] = []
         """The result of the last successful count."""
         self._due_ms = 0.0
-        self._counting = False
+        self._is_counting = False
         self._waiting: dict[Callable[[], None], None] = {}
 
     def refresh(self, patience_ms: float, done: Callable[[], None]) -> None:
         """Call `done` when `sizes` is up to date, or after `patience_ms`."""
-        if not self._counting and self._clock.monotonic_ms() >= self._due_ms:
-            self._counting = True
+        if not self._is_counting and self._clock.monotonic_ms() >= self._due_ms:
+            self._is_counting = True
             run(self._count(), lambda _: None)
-        if not self._counting or len(self._waiting) >= WAITING_MAX:
+        if not self._is_counting or len(self._waiting) >= WAITING_MAX:
             done()
             return
         self._waiting[done] = None
@@ -65,7 +65,7 @@ class KeyCounts:
             if not cursor:
                 self.sizes, valid_ms_max = sizes, VALID_MS_MAX
                 break
-        now_ms, self._counting = self._clock.monotonic_ms(), False
-        self._due_ms = now_ms + min(valid_ms_max, max(VALID_MS, REST * (now_ms - begun_ms)))
+        now_ms, self._is_counting = self._clock.monotonic_ms(), False
+        self._due_ms = now_ms + min(valid_ms_max, max(VALID_MS, VALIDITY_FACTOR * (now_ms - begun_ms)))
         for done in list(self._waiting):
             self._release(done)

@@ -122,7 +122,7 @@ class RespListener:
         self.is_stopping = False  # No pop starts then, but other commands still run.
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
-        self._strangers: dict[int, Client] = {}  # The connections that are evicted first.
+        self._unauthenticated: dict[int, Client] = {}  # The connections that are evicted first.
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last client has disconnected.
         self.compactions: Compactions | None = None  # None if the store is in memory.
         self.settings: Callable[[], Mapping[str, str]] = dict  # Returns the settings that CONFIG SET can change.
@@ -233,10 +233,10 @@ class RespListener:
         if self._closed:
             return False
         if len(self.connections) >= self.connections_max:
-            if not self._strangers:
+            if not self._unauthenticated:
                 self.connections_rejected += 1
                 return False
-            oldest = next(iter(self._strangers.values()))
+            oldest = next(iter(self._unauthenticated.values()))
             self.forget(oldest)
             oldest.abort()
             self.store.count("strangers_dropped")
@@ -247,12 +247,12 @@ class RespListener:
     def meet(self, connection: Client) -> None:
         """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
         connection.stranger = True
-        self._strangers[connection.number] = connection
+        self._unauthenticated[connection.number] = connection
 
     def recognize(self, connection: Client) -> None:
         """Protect an authenticated connection from eviction."""
         connection.stranger = False
-        self._strangers.pop(connection.number, None)
+        self._unauthenticated.pop(connection.number, None)
 
     def set_value_bytes_max(self, value_bytes_max: int) -> None:
         self.value_bytes_max = self.database.value_bytes_max = value_bytes_max
@@ -260,7 +260,7 @@ class RespListener:
             connection.set_value_bytes_max(value_bytes_max)
 
     def forget(self, connection: Client) -> None:
-        self._strangers.pop(connection.number, None)
+        self._unauthenticated.pop(connection.number, None)
         self.connections.pop(connection.number, None)
         if not self.connections:
             self.on_empty()

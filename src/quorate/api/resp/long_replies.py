@@ -17,7 +17,7 @@ async def array(
 ) -> bytes:
     """Encode an array with one element per item, or use another `header`. A long list of `items` is emptied."""
     header = header or b"*%d\r\n" % len(items)
-    return b"".join([header, *await slices.converted(call, items, lambda part: b"".join(map(encode, part)), step)])
+    return b"".join([header, *await slices.convert_slices(call, items, lambda part: b"".join(map(encode, part)), step)])
 
 
 async def members(call: Call, names: list[bytes]) -> bytes:

@@ -18,15 +18,15 @@ from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, FIRST_ATTEMPT
 
 INTEGER_MAX: Final = (1 << 63) - 1
 CLOCK_MAX_MS: Final = 10**15
-_AT: Final = ord("@")
+_AT_SIGN: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
 _CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
 TOO_LATE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
-NOT_SAID: Final = -1
-NO_LIMIT: Final = (0, NOT_SAID, None)
+NOT_GIVEN: Final = -1
+NO_LIMIT: Final = (0, NOT_GIVEN, None)
 
 
 def flag(_: bytes) -> bool:
@@ -58,14 +58,14 @@ def database_number(text: bytes) -> int:
 def time_limit(text: bytes) -> TimeLimit:
     """Parse TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`. `clock` is the client's monotonic time in milliseconds,
     and `attempt` counts from 1."""
-    at = index_of(text, _AT, DIGITS_MAX)
+    at = index_of(text, _AT_SIGN, DIGITS_MAX)
     limit, clock = decimal_in(text, 0, at), decimal_in(text, at + 1, len(text))
     if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLOCK_MAX_MS:
         return limit, clock, None  # The Python client sends this form with every first attempt.
     limit_ms, dated, sent = text.partition(b"@")
     limit = integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
     if not dated:
-        return limit, NOT_SAID, None
+        return limit, NOT_GIVEN, None
     clock_ms, counted, attempt = sent.partition(b":")
     age_ms = _age_ms(integer(attempt, "the attempt in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
     return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
@@ -177,7 +177,7 @@ def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> 
     written the key again through another node.
     """
     limit_ms, sent_ms, _ = limit
-    if sent_ms != NOT_SAID:
+    if sent_ms != NOT_GIVEN:
         limit_ms -= int(age.of(sent_ms, clock.monotonic_ms()))
         if limit_ms <= 0:
             raise Late

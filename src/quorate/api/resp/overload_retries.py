@@ -51,20 +51,20 @@ class RetryingStore:
 
     def get(self, request: GetRequest, reply: Callable[[Any], None]) -> None:
         if self._connection.pipelined:
-            reply = self._retrying(self._store.get, request, reply)
+            reply = self._reply_with_retries(self._store.get, request, reply)
         self._store.get(request, reply)
 
     def put(self, request: PutRequest, reply: Callable[[Any], None]) -> None:
         if self._connection.pipelined:
-            reply = self._retrying(self._store.put, request, reply)
+            reply = self._reply_with_retries(self._store.put, request, reply)
         self._store.put(request, reply)
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:
         if self._connection.pipelined:
-            reply = self._retrying(self._store.change_expiry, request, reply)
+            reply = self._reply_with_retries(self._store.change_expiry, request, reply)
         self._store.change_expiry(request, reply)
 
-    def _retrying(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
+    def _reply_with_retries(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
         return reply if request.timeout_ms else _Retry(self._connection, self._server, ask, request, reply).on_result
 
 
@@ -91,11 +91,11 @@ class _Retry:
             self._since_ms = self._since_ms or now_ms
             if now_ms - self._since_ms < PIPELINE_PATIENCE_MS:
                 self._connection.slow_down()
-                server.scheduler.call_later(max(_RETRY_AFTER_MIN_MS, result.retry_after_ms), self._again)
+                server.scheduler.call_later(max(_RETRY_AFTER_MIN_MS, result.retry_after_ms), self._resend)
                 return
         self._reply(result)
 
-    def _again(self) -> None:
+    def _resend(self) -> None:
         if self._connection.open:
             self._ask(self._request, self.on_result)
         else:

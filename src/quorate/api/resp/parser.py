@@ -89,16 +89,16 @@ class RequestParser:
     """
 
     __slots__ = (
-        "_again",
         "_again_bytes",
         "_arguments",
-        "_at",
         "_bulk_bytes",
         "_command_bytes",
+        "_commands_to_replay",
         "_data",
         "_missing",
         "_needed_bytes",
         "_partial",
+        "_position",
         "_refusal",
         "_unwanted_bytes",
         "arguments_max",
@@ -116,7 +116,7 @@ class RequestParser:
         self.arguments_max = arguments_max
         self.value_bytes_max = value_bytes_max
         self._data = b""
-        self._at = 0
+        self._position = 0
         """The position in `_data` of the first unparsed byte."""
         self._partial = bytearray()
         """Input that is too short to parse yet. While it is not empty, `_data` is exhausted."""
@@ -131,7 +131,7 @@ class RequestParser:
         """The error to raise in place of the current command, once it has fully arrived."""
         self._unwanted_bytes = 0
         """How many more bytes of the current argument must be discarded."""
-        self._again: list[list[bytes]] = []
+        self._commands_to_replay: list[list[bytes]] = []
         """The commands to replay, in reverse order."""
         self._again_bytes = 0
 
@@ -143,12 +143,12 @@ class RequestParser:
     @property
     def has_more(self) -> bool:
         """True if any input follows the last command that `next` returned."""
-        return self._at < len(self._data) or len(self._partial) > 0 or len(self._again) > 0
+        return self._position < len(self._data) or len(self._partial) > 0 or len(self._commands_to_replay) > 0
 
     @property
     def repeats(self) -> bool:
         """True while commands from `replay` remain to be replayed."""
-        return len(self._again) > 0
+        return len(self._commands_to_replay) > 0
 
     @property
     def held_bytes(self) -> int:
@@ -170,25 +170,25 @@ class RequestParser:
             self._partial += data
             if len(self._partial) >= self._needed_bytes:
                 self._data = bytes(self._partial)
-                self._at = 0
+                self._position = 0
                 self._partial = bytearray()
-        elif self._at < len(self._data):
-            self._data = self._data[self._at :] + data
-            self._at = 0
+        elif self._position < len(self._data):
+            self._data = self._data[self._position :] + data
+            self._position = 0
         else:
             self._data = data
-            self._at = 0
+            self._position = 0
 
     def replay(self, commands: list[list[bytes]], held_bytes: int) -> None:
         """Have `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
-        assert not self._again, "they are given in the order in which they came"
-        self._again = commands[::-1]
+        assert not self._commands_to_replay, "they are given in the order in which they came"
+        self._commands_to_replay = commands[::-1]
         self._again_bytes = held_bytes
 
     def drop_command(self) -> None:
         """Discard the commands to replay, and the partly received command. `next` raises `NoRoom` once the rest of that
         command has arrived."""
-        self._again = []
+        self._commands_to_replay = []
         self._again_bytes = 0
         if not self._missing:
             return
@@ -210,12 +210,12 @@ class RequestParser:
 
         Raises `ProtocolError`, or `CommandDropped` in place of a command.
         """
-        if len(self._again) > 0:
-            again = self._again.pop()
+        if len(self._commands_to_replay) > 0:
+            again = self._commands_to_replay.pop()
             self._again_bytes -= held_bytes_of(again)
             return again
         data = self._data
-        while (at := self._at) < len(data):
+        while (at := self._position) < len(data):
             if self._missing:
                 return self._next_arguments()
             if data[at] != _ARRAY:
@@ -230,25 +230,25 @@ class RequestParser:
                 and data[at + 3] == _LF
             ):
                 self._missing = data[at + 1] - _ZERO
-                self._at = at + _SHORT_HEADER_BYTES
+                self._position = at + _SHORT_HEADER_BYTES
                 return self._next_arguments()
             stop = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
             if stop < 0:
                 self._wait_for_header("multibulk")
                 return None
             count = self._count(data[at + 1 : stop])
-            self._at = stop + 2
+            self._position = stop + 2
             if count:
                 self._missing = count
                 return self._next_arguments()
         self._data = b""
-        self._at = 0
+        self._position = 0
         return None
 
     def _next_arguments(self) -> list[bytes] | None:
         """Parse the remaining arguments of the current command. Returns None if more input is needed."""
         data, arguments = self._data, self._arguments
-        at: i64 = self._at
+        at: i64 = self._position
         available: i64 = len(data)
         size: i64 = self._bulk_bytes
         total: i64 = self._command_bytes
@@ -262,7 +262,7 @@ class RequestParser:
                 if stop + 1 >= available or data[stop] != _CR or data[stop + 1] != _LF or data[at] != _BULK:
                     stop = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
                     if stop < 0:
-                        self._keep(at, missing, _HEADER_NOT_READ, total)
+                        self._save_position(at, missing, _HEADER_NOT_READ, total)
                         self._wait_for_header("bulk")
                         return None
                     size = self._size(data[at:stop])
@@ -276,7 +276,7 @@ class RequestParser:
                         at, total, size = at + skipped, total - size, 0
             end = at + size
             if end + 2 > available:
-                self._keep(at, missing, size, total)
+                self._save_position(at, missing, size, total)
                 self._wait(size + 2)
                 return None
             if data[end] != _CR or data[end + 1] != _LF:
@@ -284,7 +284,7 @@ class RequestParser:
             arguments.append(data[int(at) : int(end)])  # With `int`, mypyc slices without a slice object.
             at = end + 2
             size = _HEADER_NOT_READ
-        self._at = at
+        self._position = at
         self._missing = 0
         self._bulk_bytes = _HEADER_NOT_READ
         self._command_bytes = 0
@@ -312,9 +312,9 @@ class RequestParser:
         self._unwanted_bytes = max(0, size - arrived)
         return min(arrived, size)
 
-    def _keep(self, at: int, missing: int, bulk_bytes: int, command_bytes: int) -> None:
+    def _save_position(self, at: int, missing: int, bulk_bytes: int, command_bytes: int) -> None:
         """Save the position in the current command until more input arrives."""
-        self._at = at
+        self._position = at
         self._missing = missing
         self._bulk_bytes = bulk_bytes
         self._command_bytes = command_bytes
@@ -341,7 +341,7 @@ class RequestParser:
 
     def _next_inline(self) -> list[bytes] | None:
         """Parse a command typed as a line of words. An empty line gives an empty list, an incomplete one None."""
-        data, at = self._data, self._at
+        data, at = self._data, self._position
         stop = data.find(b"\n", at, at + INLINE_COMMAND_BYTES_MAX)
         if data[at] == _TLS_HANDSHAKE:
             raise ProtocolError("Protocol error: this port does not use TLS")
@@ -352,19 +352,19 @@ class RequestParser:
                 raise ProtocolError("Protocol error: too big inline request")
             self._wait(len(data) - at + 1)
             return None
-        self._at = stop + 1
+        self._position = stop + 1
         return data[at:stop].split()
 
     def _wait_for_header(self, what: str) -> None:
-        waiting = len(self._data) - self._at
+        waiting = len(self._data) - self._position
         if waiting >= _HEADER_BYTES_MAX:
             raise ProtocolError(f"Protocol error: invalid {what} length")
         self._wait(waiting + 1)
 
     def _wait(self, needed_bytes: int) -> None:
         """Buffer the unparsed input until it has grown to `needed_bytes`."""
-        assert needed_bytes > len(self._data) - self._at, "there is enough to go on with"
-        self._partial = bytearray(memoryview(self._data)[self._at :])
+        assert needed_bytes > len(self._data) - self._position, "there is enough to go on with"
+        self._partial = bytearray(memoryview(self._data)[self._position :])
         self._needed_bytes = needed_bytes
         self._data = b""
-        self._at = 0
+        self._position = 0

@@ -37,12 +37,12 @@ NeedOf = Callable[[list[bytes]], Need | bytes | Buckets | list[Buckets]]
 """Computes the rights that a command needs from its arguments. A result of type bytes is a bucket to be read."""
 
 
-def _second(actions: dict[bytes, Need], otherwise: Need) -> NeedOf:
+def _need_by_subcommand(actions: dict[bytes, Need], otherwise: Need) -> NeedOf:
     """Choose the required right by the subcommand."""
     return lambda arguments: actions.get(arguments[1].upper(), otherwise)
 
 
-def _reading(kind: int) -> NeedOf:
+def _need_to_subscribe(kind: int) -> NeedOf:
     """Require the right to read the bucket of each channel. Channels belong to buckets as keys do."""
     return lambda arguments: (
         Need.READ,
@@ -50,11 +50,11 @@ def _reading(kind: int) -> NeedOf:
     )
 
 
-def _writing(arguments: list[bytes]) -> Need | Buckets:
+def _need_to_publish(arguments: list[bytes]) -> Need | Buckets:
     return Need.ADMIN if arguments[1] in SENTINEL_CHANNELS else (Need.WRITE, [bucket_of(CHANNEL, arguments[1])])
 
 
-def _transacting(arguments: list[bytes]) -> Need | list[Buckets]:
+def _need_to_transact(arguments: list[bytes]) -> Need | list[Buckets]:
     try:
         clauses = transact_clauses(arguments)
     except CallerError:
@@ -69,7 +69,7 @@ def _on_libraries(arguments: list[bytes]) -> Need | Buckets:
     return Need.READ if action in (b"LIST", b"DUMP") else Need.WRITE, [databases.FUNCTIONS]
 
 
-def _scanning(arguments: list[bytes]) -> Need | bytes:
+def _need_to_scan(arguments: list[bytes]) -> Need | bytes:
     return KeyPattern(parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH", b"*")).bucket or Need.NOTHING
 
 
@@ -82,15 +82,15 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     "function": _on_libraries,
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
     **dict.fromkeys(("cluster", "sentinel", "kv.cluster", "kv.ring", "wait", "waitaof"), Need.NOTHING),
-    "client": _second({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),
+    "client": _need_by_subcommand({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),
     # Channels.
     **dict.fromkeys(("unsubscribe", "punsubscribe", "sunsubscribe"), Need.NOTHING),
     "pubsub": Need.NOTHING,  # It shows only the channels that the user may read.
-    "subscribe": _reading(CHANNEL),
-    "ssubscribe": _reading(SHARDED),
-    "psubscribe": _reading(PATTERN),
-    "publish": _writing,
-    "spublish": _writing,
+    "subscribe": _need_to_subscribe(CHANNEL),
+    "ssubscribe": _need_to_subscribe(SHARDED),
+    "psubscribe": _need_to_subscribe(PATTERN),
+    "publish": _need_to_publish,
+    "spublish": _need_to_publish,
     # Buckets.
     **dict.fromkeys(("kv.buckets", "kv.sizes"), Need.NOTHING),  # They list only the buckets that the user may read.
     "kv.bucket": lambda arguments: arguments[1] if len(arguments) == 2 else Need.ACTION,
@@ -98,9 +98,9 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("kv.drop", "kv.swap", "kv.feed"), Need.ACTION),
     "kv.index": lambda arguments: arguments[2] if arguments[1].upper() == b"LIST" else Need.ACTION,
     **dict.fromkeys(("kv.keys", "kv.snapshot", "kv.query", "kv.changes"), lambda arguments: arguments[1]),
-    "kv.transact": _transacting,
+    "kv.transact": _need_to_transact,
     # Commands on all keys skip the buckets that the user has no right to.
-    "scan": _scanning,
+    "scan": _need_to_scan,
     "keys": lambda arguments: KeyPattern(arguments[1]).bucket or Need.NOTHING,
     **dict.fromkeys(("dbsize", "randomkey", "flushdb", "flushall"), Need.NOTHING),
     # Reports for operators.
@@ -109,14 +109,16 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     **dict.fromkeys(("slowlog", "kv.top"), Need.ADMIN),
     # Operators' actions.
     **dict.fromkeys(("kv.plan", "kv.commit", "kv.abort", "kv.force", "kv.user"), Need.ACTION),
-    "config": _second({b"SET": Need.ACTION, b"RESETSTAT": Need.ACTION}, Need.ADMIN),
-    "kv.secret": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
-    "kv.level": _second({b"SHOW": Need.ADMIN}, Need.ACTION),
-    "kv.repair": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
-    "kv.compact": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
-    "kv.backup": _second({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "config": _need_by_subcommand({b"SET": Need.ACTION, b"RESETSTAT": Need.ACTION}, Need.ADMIN),
+    "kv.secret": _need_by_subcommand({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.level": _need_by_subcommand({b"SHOW": Need.ADMIN}, Need.ACTION),
+    "kv.repair": _need_by_subcommand({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.compact": _need_by_subcommand({b"STATUS": Need.ADMIN}, Need.ACTION),
+    "kv.backup": _need_by_subcommand({b"STATUS": Need.ADMIN}, Need.ACTION),
     "kv.relay": lambda arguments: Need.ADMIN if arguments[3].upper() == b"STATUS" else Need.ACTION,
-    "kv.restore": _second(dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION),
+    "kv.restore": _need_by_subcommand(
+        dict.fromkeys((b"STAGED", b"RECORDS", b"ROWS", b"CHECK"), Need.ADMIN), Need.ACTION
+    ),
 }
 """The rights that each command without key arguments needs."""
 SOURCES: Final[dict[str, slice]] = {

@@ -48,9 +48,9 @@ class ScanCursors:
     def __init__(self, store: Store, cursors_max: int) -> None:
         self._store = store
         self._cursors_max = cursors_max
-        self._own: dict[int, _Position] = {}
+        self._local_positions: dict[int, _Position] = {}
         """The positions of this node's clients, least recently used first."""
-        self._foreign: dict[int, _Position] = {}
+        self._peer_positions: dict[int, _Position] = {}
 
     def number_of(self, session: Session, subject: bytes, text: str, before: int) -> int:
         """Store the position `text`, which follows the cursor `before`, and return its cursor. Returns 0 at the end."""
@@ -60,7 +60,7 @@ class ScanCursors:
         while not number or self._find(number):
             number = secrets.randbits(_NUMBER_BITS)
         position = _Position(number, text, before, session.account.name, subject)
-        self._keep(self._own, position)
+        self._store_position(self._local_positions, position)
         self._send(position)
         return number
 
@@ -80,7 +80,7 @@ class ScanCursors:
             )
         self._drop(number)
         self._drop(found.before)
-        self._keep(self._own, found)
+        self._store_position(self._local_positions, found)
         return found.text
 
     def on_message(self, message: bytes) -> None:
@@ -95,16 +95,16 @@ class ScanCursors:
         elif known is None and position.text:
             if before := self._find(position.before):
                 self._drop(before.before)
-            self._keep(self._foreign, position)
+            self._store_position(self._peer_positions, position)
 
     def _find(self, number: int) -> _Position | None:
-        return self._own.get(number) or self._foreign.get(number)
+        return self._local_positions.get(number) or self._peer_positions.get(number)
 
     def _drop(self, number: int) -> None:
-        self._own.pop(number, None)
-        self._foreign.pop(number, None)
+        self._local_positions.pop(number, None)
+        self._peer_positions.pop(number, None)
 
-    def _keep(self, positions: dict[int, _Position], position: _Position) -> None:
+    def _store_position(self, positions: dict[int, _Position], position: _Position) -> None:
         positions[position.number] = position
         if len(positions) > self._cursors_max:
             del positions[next(iter(positions))]

@@ -22,7 +22,7 @@ from quorate.data.transactions.outbox import Outbox
 ARGUMENTS_SHOWN: Final = 8
 
 
-def _audited(command: Command) -> Command:
+def _with_audit_log(command: Command) -> Command:
     """Wrap the handler of an operator's action, so that it writes to the audit log."""
     need = NEEDS.get(command.name, Need.ADMIN)
     if command.first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in command.flags:
@@ -30,14 +30,14 @@ def _audited(command: Command) -> Command:
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         if (need if isinstance(need, Need) else need(arguments)) is Need.ACTION:
-            _act(command, connection, arguments)
+            _run_audited_action(command, connection, arguments)
         else:
             command.handler(connection, arguments)
 
     return command.handled_by(handler)
 
 
-def _act(command: Command, connection: RespConnection, arguments: list[bytes]) -> None:
+def _run_audited_action(command: Command, connection: RespConnection, arguments: list[bytes]) -> None:
     """Run an operator's action, and log it with its result."""
     account, address = connection.account, connection.address
     shown = arguments[: _shown_of(command, connection, arguments)]
@@ -74,8 +74,8 @@ def _shown_of(command: Command, connection: RespConnection, arguments: list[byte
     return ARGUMENTS_SHOWN
 
 
-_AUDITED: Final = {name: _audited(command) for name, command in ALL_COMMANDS.items()}
-_COMMANDS: Final = CommandTable(_AUDITED, COMMANDS_BEFORE_AUTHENTICATION, refusal)
+_AUDITED_COMMANDS: Final = {name: _with_audit_log(command) for name, command in ALL_COMMANDS.items()}
+_COMMANDS: Final = CommandTable(_AUDITED_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, refusal)
 
 
 class RespServer(RespListener):

@@ -98,7 +98,7 @@ class Patterns:
         self._prefixes.pop(pattern, None)
         self._globs.pop(pattern, None)
 
-    def matching(self, channel: bytes) -> list[bytes]:
+    def matching_patterns(self, channel: bytes) -> list[bytes]:
         possible = [pattern for pattern, prefix in self._prefixes.items() if channel.startswith(prefix)]
         self._globs.update({pattern: compile_glob(pattern) for pattern in possible if pattern not in self._globs})
         return [pattern for pattern in possible if matches(self._globs[pattern], channel)]
@@ -161,7 +161,7 @@ class Subscriptions:
         kind = SHARDED if sharded else CHANNEL
         received = self._push(kind, channel, [channel, message], about)
         if not sharded:
-            for pattern in self._patterns.matching(channel):
+            for pattern in self._patterns.matching_patterns(channel):
                 received += self._push(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
@@ -176,7 +176,7 @@ class Subscriptions:
     def count(self, channel: bytes, sharded: bool) -> int:
         """How many subscribers on this node would receive a message."""
         count = len(self.subscribers[SHARDED if sharded else CHANNEL].get(channel, ()))
-        patterns = [] if sharded else self._patterns.matching(channel)
+        patterns = [] if sharded else self._patterns.matching_patterns(channel)
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
 
     def _push(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:

@@ -58,7 +58,7 @@ class Tracker:
         self.redirect = 0
         self.caching = False
         """True from CLIENT CACHING until the end of the next command or transaction."""
-        self.is_ready = self.is_broken = self.owes_flush = False
+        self.is_ready = self.is_broken = self.needs_flush = False
 
 
 class Tracking:
@@ -119,7 +119,7 @@ class Tracking:
             self._invalidate(change)
         named = [(change, databases.locate(change.bucket, change.key)[1]) for change in changes if self.broadcasts]
         for tracker in list(self.broadcasts.values()):
-            names = dict.fromkeys([name for change, name in named if _is_told(tracker, change)])
+            names = dict.fromkeys([name for change, name in named if _should_notify(tracker, change)])
             for prefix in tracker.prefixes:
                 if matching := [name for name in names if name.startswith(prefix)]:
                     self._send(tracker, matching)
@@ -131,7 +131,7 @@ class Tracking:
                 self.readers[change.bucket, change.key] = {number: name}  # The client keeps its copy.
                 continue
             self._held_bytes -= _size_of(name)
-            if tracker is not None and _is_told(tracker, change):
+            if tracker is not None and _should_notify(tracker, change):
                 self._send(tracker, [name])
 
     def flush(self) -> None:
@@ -148,15 +148,15 @@ class Tracking:
                 tracker.is_broken = not answer
                 if not answer and connection.resp3:
                     connection.push(replies.push(replies.encode([b"tracking-redir-broken", tracker.redirect], True)))
-            elif not tracker.owes_flush:
-                tracker.owes_flush = True
+            elif not tracker.needs_flush:
+                tracker.needs_flush = True
                 self._scheduler.call_later(_REDIRECT_RETRY_MS, flush)
 
         def flush() -> None:
-            tracker.owes_flush = False
+            tracker.needs_flush = False
             self._send(tracker, None)
 
-        if self.trackers.get(connection.number) is not tracker or tracker.owes_flush:
+        if self.trackers.get(connection.number) is not tracker or tracker.needs_flush:
             return
         if not tracker.redirect:
             _push(connection, names)
@@ -185,7 +185,7 @@ def _is_own(tracker: Tracker, change: Changed) -> bool:
     return change.client == tracker.connection.number and b"NOLOOP" in tracker.options
 
 
-def _is_told(tracker: Tracker, change: Changed) -> bool:
+def _should_notify(tracker: Tracker, change: Changed) -> bool:
     return not _is_own(tracker, change) and tracker.connection.account.reads(change.bucket)
 
 

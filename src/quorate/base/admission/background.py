@@ -29,7 +29,7 @@ class BackgroundAdmission:
     def __init__(self, now_ms: float) -> None:
         self.rate_per_s = RATE_FIRST_PER_S
         self._samples: list[float] = []
-        self._wanted = False
+        self._has_demand = False
         self._history: list[float] = []
         self._window_ends_ms = now_ms + WINDOW_MS
         self._tokens = 0.0
@@ -38,15 +38,15 @@ class BackgroundAdmission:
     def on_foreground(self, latency_ms: float, now_ms: float) -> None:
         """Record the latency of a client's request. Only the first requests of each window are kept."""
         if now_ms >= self._window_ends_ms:
-            self._roll(now_ms)
+            self._next_window(now_ms)
         if len(self._samples) < SAMPLES_MAX:
             self._samples.append(latency_ms)
 
     def take(self, wanted: int, now_ms: float) -> int:
         """Take tokens for up to `wanted` operations, and return how many may run now."""
         if now_ms >= self._window_ends_ms:
-            self._roll(now_ms)
-        self._wanted = True
+            self._next_window(now_ms)
+        self._has_demand = True
         elapsed_ms = max(0.0, now_ms - self._filled_at_ms)
         self._filled_at_ms = now_ms
         burst = max(1.0, self.rate_per_s * WINDOW_MS / 1000)
@@ -65,10 +65,10 @@ class BackgroundAdmission:
             return 0.0
         return sorted(self._history)[len(self._history) // 2]
 
-    def _roll(self, now_ms: float) -> None:
+    def _next_window(self, now_ms: float) -> None:
         self._window_ends_ms = now_ms + WINDOW_MS
         samples, self._samples = self._samples, []
-        wanted, self._wanted = self._wanted, False
+        wanted, self._has_demand = self._has_demand, False
         disturbed = False
         if wanted and len(samples) < FOREGROUND_MIN:
             self.rate_per_s = max(self.rate_per_s, RATE_FIRST_PER_S)

@@ -34,9 +34,9 @@ class ConcurrencyLimit:
         if latency_ms > TARGET_MS:
             self._above += 1
         if now_ms >= self._ends_ms:
-            self._roll(now_ms)
+            self._next_window(now_ms)
 
-    def _roll(self, now_ms: float) -> None:
+    def _next_window(self, now_ms: float) -> None:
         if self._above * 2 <= self._total:
             self.limit = min(self.limit_max, int(self.limit * GROWTH) + 1)
         elif self._peak > LIMIT_MIN:

@@ -18,7 +18,7 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
 from quorate.base.saved_text import saved_text
-from quorate.cli.common.options import LocalPath, stacked
+from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
 from quorate.metadata.users import SALT_BYTES, PasswordHash, UserChange, check_password, hash_random, hash_slowly
@@ -28,7 +28,7 @@ GENERATED_BYTES: Final = 32
 NEW_PASSWORD: Final = "QUORATE_NEW_PASSWORD"
 
 
-new_password_options = stacked(
+new_password_options = stack_decorators(
     click.option("--ask", is_flag=True, help="Ask for the new password."),
     click.option("--password-file", type=LocalPath(), help="Read the new password from the first line of a file."),
 )

@@ -29,7 +29,7 @@ _TERM: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
 
 
-def stacked(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+def stack_decorators(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     """Combine `decorators` into one, as if they stood above a function in this order."""
     return lambda function: reduce(lambda inner, decorate: decorate(inner), reversed(decorators), function)
 
@@ -52,7 +52,7 @@ cluster_password_option = click.option(
     callback=_password_of_default,
     help="Password for clients; stored with the cluster.  [env: QUORATE_PASSWORD]",
 )
-new_cluster_options = stacked(
+new_cluster_options = stack_decorators(
     click.option("--engine", type=click.Choice(["rocksdb", "memory"]), help="Storage engine.  [default: rocksdb]"),
     click.option("--partitions", type=int, help="Partitions of a new cluster, a power of two.  [default: 1024]"),
     click.option(
@@ -164,7 +164,7 @@ even_if_running_option = click.option(
 )
 
 
-remedy_options = stacked(
+remedy_options = stack_decorators(
     click.option(
         "--delete-bucket",
         "delete_buckets",

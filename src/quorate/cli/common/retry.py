@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from quorate.base.errors import OutcomeUnknown, Overloaded, Unavailable
 
-PATIENCE_S_DEFAULT = 60.0
+RETRY_S_DEFAULT = 60.0
 ATTEMPT_MIN_S = 1.0
 ATTEMPT_MAX_S = 5.0
 DELAY_MIN_S = 0.05
@@ -22,11 +22,11 @@ DELAY_MAX_S = 2.0
 T = TypeVar("T")
 
 
-class Patience:
+class RetryWindow:
     """Retries the requests of one job, as long as any of them has succeeded within the last `patience_s`."""
 
-    def __init__(self, patience_s: float = PATIENCE_S_DEFAULT) -> None:
-        self._patience_s = patience_s
+    def __init__(self, patience_s: float = RETRY_S_DEFAULT) -> None:
+        self._window_s = patience_s
         self.attempt_ms = 1000 * min(ATTEMPT_MAX_S, max(ATTEMPT_MIN_S, patience_s))
         """The time limit of one attempt. It is generous, because a batch job should wait for a busy cluster."""
         self._succeeded_at = time.monotonic()
@@ -44,9 +44,9 @@ class Patience:
             except (Unavailable, OutcomeUnknown) as error:
                 if only_overloaded and not isinstance(error, Overloaded):
                     raise
-                if time.monotonic() - self._succeeded_at > self._patience_s:
+                if time.monotonic() - self._succeeded_at > self._window_s:
                     raise Unavailable(
-                        f"nothing succeeded for {self._patience_s:.0f} s; the last error: {error}"
+                        f"nothing succeeded for {self._window_s:.0f} s; the last error: {error}"
                     ) from None
                 self.retries += 1
                 least_s = error.retry_after_ms / 1000 if isinstance(error, Overloaded) else 0.0

@@ -16,7 +16,7 @@ from typing import Any
 from quorate.base.errors import QuorateError, Unavailable
 from quorate.cli.connections.link import Link, PasswordRefused
 
-PATIENCE_S = 60.0
+RECONNECT_TIMEOUT_S = 60.0
 """How long a command that follows a change waits while no node responds."""
 POLL_INTERVAL_S = 0.5
 ANSWER_TIMEOUT_S = 20.0
@@ -41,12 +41,12 @@ class ClusterLink(Link):
                 return self.document(*arguments, write=write)
             except Unavailable as error:
                 problem = problem or error
-                self._move_on()
+                self._try_next_node()
             except PasswordRefused:
                 others = [address for address in self._route if address != self._route[0]]
                 if not others:
                     raise
-                self._move_on(others)
+                self._try_next_node(others)
         assert problem is not None, "there is always one address"
         raise problem
 
@@ -65,26 +65,26 @@ class ClusterLink(Link):
         """Repeat `command` until `done` accepts a reply, and return that reply.
 
         Replies of a ring older than `version`, or than the newest ring seen, are ignored. Raises `Unavailable` if no
-        node responds for `PATIENCE_S`.
+        node responds for `RECONNECT_TIMEOUT_S`.
         """
         heard_at = time.monotonic()
         while True:
             try:
                 document: dict[str, Any] = self.question(command)
             except Unavailable:
-                if time.monotonic() - heard_at > PATIENCE_S:
+                if time.monotonic() - heard_at > RECONNECT_TIMEOUT_S:
                     raise
             else:
                 heard_at = time.monotonic()
                 if document["ring_version"] < version:
-                    self._move_on()
+                    self._try_next_node()
                 else:
                     version = document["ring_version"]
                     if done(document):
                         return document
             pause()
 
-    def _move_on(self, route: list[str] | None = None) -> None:
+    def _try_next_node(self, route: list[str] | None = None) -> None:
         """Switch to the next member, or to the first of a new `route`, for the following request."""
         self.close()
         self._route = route or [*self._route[1:], self._route[0]]

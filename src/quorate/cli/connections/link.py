@@ -22,7 +22,7 @@ from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Overload
 from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.options import F, json_option, stacked
+from quorate.cli.common.options import F, json_option, stack_decorators
 from quorate.cli.connections.tls import encrypted, tls_options
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
@@ -69,11 +69,11 @@ class Link:
         self._choose(addresses)
         self._password = password
         self._reply_timeout_s = reply_timeout_s
-        self._patience_ms = patience_ms
+        self._retry_window_ms = patience_ms
         self._connection: Connection | None = None
         self.incomplete = False
         """True once a listing with PARTIAL has lacked replicas."""
-        self._patiently(self._connect)
+        self._with_retries(self._connect)
 
     def _choose(self, addresses: str) -> None:
         self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
@@ -85,11 +85,11 @@ class Link:
 
         If the connection is lost first, it raises `OutcomeUnknown` for a `write`, and `Unavailable` otherwise.
         """
-        return self._patiently(lambda: self._exchange((*self._prefix, *arguments), write))
+        return self._with_retries(lambda: self._exchange((*self._prefix, *arguments), write))
 
-    def _patiently(self, attempt: Callable[[], Any]) -> Any:
+    def _with_retries(self, attempt: Callable[[], Any]) -> Any:
         """Return the result of `attempt`, and retry it within the time limit while it raises `Unavailable`."""
-        pauses = Pauses(time.monotonic() * 1000 + (self._patience_ms or 0))
+        pauses = Pauses(time.monotonic() * 1000 + (self._retry_window_ms or 0))
         while True:
             try:
                 return attempt()
@@ -146,7 +146,9 @@ class Link:
 
     def _connect_to(self, address: str) -> Connection:
         self._address = address
-        timeout_s = CONNECT_TIMEOUT_S if self._patience_ms is None else min(CONNECT_TIMEOUT_S, self._patience_ms / 1000)
+        timeout_s = (
+            CONNECT_TIMEOUT_S if self._retry_window_ms is None else min(CONNECT_TIMEOUT_S, self._retry_window_ms / 1000)
+        )
         try:
             connected = socket.create_connection(self._addresses[address], timeout_s)
             # On macOS, this call fails if the connection was already reset.
@@ -239,7 +241,7 @@ class MemberRoute(NamedTuple):
             yield found
 
 
-_node_options = stacked(
+_node_options = stack_decorators(
     click.option(
         "--node",
         envvar="QUORATE_NODE",

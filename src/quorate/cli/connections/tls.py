@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.options import LocalPath, stacked
+from quorate.cli.common.options import LocalPath, stack_decorators
 
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 _options: dict[str, Any] = {}
 
 
-def _keep(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _store_option(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
     _options[str(parameter.name)] = value
 
 
 def _option(name: str, text: str, **kind: Any) -> Any:
     variable = f"QUORATE_{name.upper()}"
     text = f"{text}  [env: {variable}]"
-    return click.option(f"--{name}", envvar=variable, expose_value=False, callback=_keep, help=text, **kind)
+    return click.option(f"--{name}", envvar=variable, expose_value=False, callback=_store_option, help=text, **kind)
 
 
 _FILE = {"type": LocalPath(exists=True, dir_okay=False), "metavar": "FILE"}
-tls_options = stacked(
+tls_options = stack_decorators(
     _option("tls", "Use TLS, and accept certificates from the CAs of this machine.", is_flag=True),
     _option("ca", "Use TLS, and accept certificates from this CA only.", **_FILE),
     _option("certificate", "Client certificate with its key, if the cluster asks for one.", **_FILE),

@@ -30,7 +30,7 @@ PLANS_MAX = 20
 """The most changes by other operators that this command waits for before it gives up."""
 CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
-_UNSHOWN = {"regions": ALL_REGIONS, "placement": "spread"}
+_HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """The values for which a node's reply leaves a property out."""
 _PROPERTIES = BucketSettings.__struct_fields__
 NOTES = {
@@ -108,7 +108,7 @@ def _sizes(link: Link) -> dict[str, dict[str, int]]:
 @node_options
 def show_command(bucket: str | None, defaults: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the properties of BUCKET."""
-    show_document(cluster.document(*_about(bucket, defaults)), as_json, _print)
+    show_document(cluster.document(*_properties_request(bucket, defaults)), as_json, _print)
 
 
 @bucket_command.command(
@@ -148,9 +148,9 @@ def set_command(
     The command waits until then. Ctrl-C stops the wait, not the change; `quorate transfers` shows its progress.
     Changing conflicts needs every member. On a terminal, the command asks before it drops siblings.
     """
-    bucket, properties = _parsed(arguments, defaults)
+    bucket, properties = _parse_arguments(arguments, defaults)
     with ClusterLink(*cluster) as link:
-        asked = _about(bucket, defaults)
+        asked = _properties_request(bucket, defaults)
         if not (yes or as_json) and sys.stdin.isatty():
             _confirm_dropping_siblings(link, bucket, properties)
         document = changed(link, [*asked, *properties], patient=not no_wait)
@@ -161,7 +161,7 @@ def set_command(
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
     show_document(document, as_json, _print)
-    if wanted is not None and not no_wait and not wanted.items() <= (_UNSHOWN | document).items():
+    if wanted is not None and not no_wait and not wanted.items() <= (_HIDDEN_PROPERTIES | document).items():
         click.echo(
             "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
             "try again",
@@ -175,7 +175,7 @@ def set_command(
     return OK
 
 
-def _parsed(arguments: tuple[str, ...], defaults: bool) -> tuple[str | None, tuple[str, ...]]:
+def _parse_arguments(arguments: tuple[str, ...], defaults: bool) -> tuple[str | None, tuple[str, ...]]:
     bucket, properties = (None, arguments) if defaults else (arguments[0], arguments[1:])
     for text in properties:
         if "=" not in text:
@@ -204,7 +204,10 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
     wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
     if wanted == FOLLOW and bucket is not None:
         wanted = link.document("KV.DEFAULTS")["conflicts"]
-    if wanted not in ("lww", "none") or link.document(*_about(bucket, bucket is None))["conflicts"] != "siblings":
+    if (
+        wanted not in ("lww", "none")
+        or link.document(*_properties_request(bucket, bucket is None))["conflicts"] != "siblings"
+    ):
         return
     if bucket is not None and not may_hold_keys(link, bucket_bytes(bucket)):
         return
@@ -213,7 +216,7 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
     confirm("Continue?")
 
 
-def _about(bucket: str | None, defaults: bool) -> list[bytes | str]:
+def _properties_request(bucket: str | None, defaults: bool) -> list[bytes | str]:
     """Return the request that reads the properties of `bucket`, or the defaults."""
     if defaults == (bucket is not None):
         raise click.UsageError("name a bucket, or give --defaults")

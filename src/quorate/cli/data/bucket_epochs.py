@@ -1,6 +1,6 @@
 """`bucket delete`, `rollback` and `prune`. Each is one change of the ring, whatever the size of the bucket.
 
-`replacing` swaps all keys of a bucket in the same way, for `bucket load` and `restore --replace`.
+`staged_replacement` swaps all keys of a bucket in the same way, for `bucket load` and `restore --replace`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document
 
-_COMMIT_PATIENCE_MS: Final = 300_000
+_COMMIT_TIMEOUT_MS: Final = 300_000
 """How long to retry the swap. It can take minutes, because other regions may still be receiving the data."""
 
 force_option = click.option(
@@ -30,7 +30,7 @@ all_option = click.option("--all", "every", is_flag=True, help="All buckets, as 
 
 
 @contextmanager
-def replacing(bucket: bytes, cluster: Cluster, force: bool = False) -> Iterator[int]:
+def staged_replacement(bucket: bytes, cluster: Cluster, force: bool = False) -> Iterator[int]:
     """Yield the id of a new, empty epoch of `bucket`. It becomes live if the block succeeds, and is dropped otherwise.
 
     An empty `bucket` stands for all buckets.
@@ -47,7 +47,7 @@ def replacing(bucket: bytes, cluster: Cluster, force: bool = False) -> Iterator[
         with suppress(QuorateError):  # If this cleanup fails, the next load drops the staged epoch.
             step("CANCEL", staged)
         raise
-    warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_PATIENCE_MS))
+    warn_of_unreached(step("COMMIT", staged, patience_ms=_COMMIT_TIMEOUT_MS))
 
 
 def warn_of_unreached(decision: dict[str, Any]) -> None:

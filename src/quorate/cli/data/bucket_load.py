@@ -23,9 +23,9 @@ from quorate.base.errors import CallerError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.base.limits import BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, KIB
 from quorate.cli.common.options import LocalPath, bucket_bytes
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.data.bucket_epochs import force_option, replacing
+from quorate.cli.data.bucket_epochs import force_option, staged_replacement
 from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.import_export.commands import announce_trimming, concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
@@ -42,7 +42,7 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 
 VERIFIED_TOGETHER = 2_048
 UNCHANGED = "The bucket is unchanged"
-_LOADED = "loaded {rows} rows into {bucket} in {seconds} s"
+_SUMMARY_TEXT = "loaded {rows} rows into {bucket} in {seconds} s"
 VALUE_BYTES_MAX: Final = 64 * KIB
 PUT_KEYS_MAX: Final = 100_000
 BLOCKS_AT_ONCE: Final = 8
@@ -90,7 +90,7 @@ def load_command(
     name, began = bucket_bytes(bucket), time.monotonic()
 
     async def load(staged: int, opener: _Opener) -> int:
-        patience = Patience(patience_s)
+        patience = RetryWindow(patience_s)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
             sink, blocks = BucketSink(access, name, staged), LoadBlocks(access, name, staged, patience)
             loader = _Loader(sink, blocks, patience, concurrency, opener)
@@ -101,11 +101,11 @@ def load_command(
             return count
 
     table = TableTarget(name, cluster) if name.startswith(BUCKET_PREFIX) else None
-    with ExitStack() as pipes, replacing(name, cluster, force) as staged:
+    with ExitStack() as pipes, staged_replacement(name, cluster, force) as staged:
         rows = asyncio.run(load(staged, _Opener(table, key_field, layout, pipes)))
         renew_streams([name], cluster, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
-    show_document(document, as_json, lambda shown: click.echo(_LOADED.format(**shown)))
+    show_document(document, as_json, lambda shown: click.echo(_SUMMARY_TEXT.format(**shown)))
 
 
 @dataclass
@@ -143,7 +143,7 @@ class _Opener:
 class _Loader:
     sink: BucketSink
     blocks: LoadBlocks
-    patience: Patience
+    patience: RetryWindow
     concurrency: int
     opener: _Opener
 
@@ -184,7 +184,7 @@ class _Loader:
             raise CallerError(f"{len(differing)} rows could not be verified, beginning with {first}. {UNCHANGED}")
 
     async def _differing_lines(self, batch: list[Row]) -> set[int]:
-        remaining, lines = iter(await self.blocks.unconfirmed(batch)), set[int]()
+        remaining, lines = iter(await self.blocks.unconfirmed_rows(batch)), set[int]()
         while rows := list(islice(remaining, self.concurrency)):
             found = await asyncio.gather(*map(self._is_stored, rows))
             lines.update(row.line for row, is_stored in zip(rows, found, strict=True) if not is_stored)
@@ -220,11 +220,11 @@ class LoadBlocks:
     leaves a hint for an unreachable replica, and its error names the row.
     """
 
-    def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: Patience) -> None:
+    def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: RetryWindow) -> None:
         self._calls = access.calls
         self._bucket = bucket
         self._staged = b"%d" % staged
-        self._patience = patience
+        self._retry_window = patience
         self._load = b"%d" % secrets.randbits(EPOCH_BITS)
         self._requests = count(1)
         self._room = asyncio.Semaphore(BLOCKS_AT_ONCE)
@@ -244,7 +244,7 @@ class LoadBlocks:
         self._stores = len(self._put_keys) <= PUT_KEYS_MAX
         return [row for row in batch if isinstance(row, Rejected) or row.key not in last]
 
-    async def unconfirmed(self, rows: list[Row]) -> list[Row]:
+    async def unconfirmed_rows(self, rows: list[Row]) -> list[Row]:
         """Read `rows` back in blocks, and return those that must be checked one by one. Raises `QuorateError`."""
         now_ms = time.time() * 1000
         plain = [row for row in rows if self._checks and _is_plain(row, now_ms)]
@@ -281,7 +281,7 @@ class LoadBlocks:
                 return None
 
         async with self._room:
-            return await self._patience.call(attempt)
+            return await self._retry_window.call(attempt)
 
     def _slot(self, row: Row) -> int:
         return slot_of_name(canonical_name(self._bucket, row.key))

@@ -19,7 +19,7 @@ from quorate.client.asynchronous_indexes import unrepeated
 from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, Repeats
 from quorate.server.directory.json_files import failing_as
 
-PATIENCE_MS = 10_000
+RETRY_WINDOW_MS = 10_000
 """How long `watch` repeats a request that the cluster cannot answer."""
 
 
@@ -69,7 +69,7 @@ def watch_command(
     command += ["PARTIAL", "CURSOR"] if partial else ["CURSOR"]
     cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
     wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
-    with cluster.link(patience_ms=PATIENCE_MS) as link:
+    with cluster.link(patience_ms=RETRY_WINDOW_MS) as link:
         while more or not once:
             time.sleep(0 if more else POLL_MS / 1000)
             try:

@@ -55,7 +55,7 @@ def create_command(
         document = link.document("KV.INDEX", "CREATE", stored, name, name if field is None else field, kind, write=True)
         if not no_wait:
             with progress_bar(1, time_left=True) as show:
-                while (index := _named(document, name))["state"] != "ready":
+                while (index := _find_index(document, name))["state"] != "ready":
                     show(index["progress"], f"building {name}")
                     time.sleep(POLL_S)
                     document = link.document("KV.INDEX", "LIST", stored)
@@ -70,7 +70,7 @@ def drop_command(bucket: str, name: str, cluster: Cluster, as_json: bool) -> Non
     """Drop the index NAME. The keys stay."""
     stored = bucket_bytes(bucket)
     with cluster.link() as link:
-        _named(link.document("KV.INDEX", "LIST", stored), name)
+        _find_index(link.document("KV.INDEX", "LIST", stored), name)
         show_document(link.document("KV.INDEX", "DROP", stored, name, write=True), as_json, _print)
 
 
@@ -142,7 +142,7 @@ def query_command(
             warn_of_gaps()
 
 
-def _named(document: dict[str, Any], name: str) -> dict[str, Any]:
+def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:
     for index in document["indexes"]:
         if index["name"] == name:
             return dict(index)

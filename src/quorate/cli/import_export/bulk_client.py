@@ -80,7 +80,7 @@ def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: 
     return Command(verb.decode(), encode(verb, name, *arguments), expects, Safety.READ, slot_of_name(name))
 
 
-def _extended(command: Command, *arguments: bytes) -> Command:
+def _with_arguments(command: Command, *arguments: bytes) -> Command:
     count, rest = command.head[1:].split(b"\r\n", 1)
     added = encode(*arguments).split(b"\r\n", 1)[1]
     command.head = b"*%d\r\n%b%b" % (int(count) + len(arguments), rest, added)
@@ -114,7 +114,7 @@ class BucketSource:
         return found, following.decode()
 
     async def get(self, key: str) -> list[Value]:
-        command = _extended(commands.get_command(self.bucket, key, None), b"LIFETIMES")
+        command = _with_arguments(commands.get_command(self.bucket, key, None), b"LIFETIMES")
         with old_nodes_refused():
             _, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
         return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
@@ -152,7 +152,7 @@ class BucketSink:
         # A resumed import may send this write again. Nodes recognise a retry of an overwritten value only if its first
         # attempt was already flagged as repeatable.
         command.repeated, command.age_ms = True, age_ms
-        command = self._directed(_extended(command, *_expiry_option(value.expires_ms)))
+        command = self._with_staged_epoch(_with_arguments(command, *_expiry_option(value.expires_ms)))
         reply: bytes = await self._calls.execute(command, self._bucket, None)
         return reply.decode("ascii")
 
@@ -166,7 +166,7 @@ class BucketSink:
             words += [b"CTX", context.encode()]
         command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
         command.safety = Safety.ONCE  # The importer retries this write itself, with the checks that a retry needs.
-        reply = await self._calls.execute(self._directed(command), self._bucket, None)
+        reply = await self._calls.execute(self._with_staged_epoch(command), self._bucket, None)
         if not (context and reply == b"OK") and not self._staged:
             await self._require_members(key, part)
 
@@ -196,7 +196,7 @@ class BucketSink:
 
     async def values(self, key: bytes) -> list[bytes]:
         """Return the values of `key`. A very large collection is returned as empty bytes. Raises `QuorateError`."""
-        command = self._directed(commands.get_command(self._bucket, key, None))
+        command = self._with_staged_epoch(commands.get_command(self._bucket, key, None))
         try:
             _, siblings, *_ = await self._calls.execute(command, self._bucket, None)
         except CallerError as error:
@@ -205,8 +205,8 @@ class BucketSink:
             return [b""]
         return [sibling[0] for sibling in siblings]
 
-    def _directed(self, command: Command) -> Command:
-        return _extended(command, b"STAGED", b"%d" % self._staged) if self._staged else command
+    def _with_staged_epoch(self, command: Command) -> Command:
+        return _with_arguments(command, b"STAGED", b"%d" % self._staged) if self._staged else command
 
 
 def _expiry_option(expires_ms: int | None) -> list[bytes]:

@@ -19,20 +19,20 @@ from quorate._platform import names_descriptor, names_stdout
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
-from quorate.cli.common.retry import PATIENCE_S_DEFAULT, Patience
+from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
 from quorate.cli.connections.bucket_names import has_properties, unknown_bucket
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.dynamodb_export import open_items
-from quorate.cli.import_export.export_format import marked
+from quorate.cli.import_export.export_format import with_format_marker
 from quorate.cli.import_export.exporter import (
     Exporter,
     WholeExport,
     can_split_transactions,
     is_stream,
-    spooled,
+    spool_lines,
     written,
 )
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
@@ -46,7 +46,7 @@ from quorate.cli.import_export.journal import (
     fingerprint,
 )
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
-from quorate.cli.import_export.s3 import PathOrS3, downloaded, size_or_none, uploaded
+from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, size_or_none, upload_on_exit
 from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
@@ -65,7 +65,7 @@ concurrency_option = click.option(
     help="Requests in flight.",
 )  # fmt: skip
 patience_option = click.option(
-    "--patience", "patience_s", type=Duration(click.FloatRange(min=0)), default=PATIENCE_S_DEFAULT, show_default=True,
+    "--patience", "patience_s", type=Duration(click.FloatRange(min=0)), default=RETRY_S_DEFAULT, show_default=True,
     help="Stop after this long without a success.",
 )  # fmt: skip
 
@@ -138,9 +138,9 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     name = bucket_bytes(bucket)
     if isinstance(file, ObjectStore):
         url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
-        file = click.get_current_context().with_resource(downloaded(file))
+        file = click.get_current_context().with_resource(download_temporarily(file))
         # The temporary folder will be gone on a resume.
-        journal_path, rejects_path = settings.files_beside(Path(f"{file.name}.{url_hash}"))
+        journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
         settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
     with open_saved(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
@@ -172,9 +172,9 @@ def _import_rows(
     as_json: bool,
 ) -> int:
     cluster, concurrency, patience_s, restart, *_ = settings
-    journal_path, rejects_path = settings.files_beside(_beside(file))
+    journal_path, rejects_path = settings.journal_and_report_paths(_journal_base_path(file))
     check_own_files(journal_path, rejects_path, files_read(file))
-    name, patience, began = bucket_bytes(bucket), Patience(patience_s), time.monotonic()
+    name, patience, began = bucket_bytes(bucket), RetryWindow(patience_s), time.monotonic()
 
     async def run() -> Progress:
         if isinstance(rows, ExportRows):
@@ -187,7 +187,7 @@ def _import_rows(
                 await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
-            with _bar(size_of(source)) as on_progress, _reporting(journal):
+            with _bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
                 importer = Importer(rows, BucketSink(access, name), journal, patience, concurrency, on_progress)
                 await importer.run()
             if importer.lacks_ttl:
@@ -202,7 +202,7 @@ def _import_rows(
     return ERROR if progress.rejected else OK
 
 
-def _beside(file: Path) -> Path:
+def _journal_base_path(file: Path) -> Path:
     """Return the path from which the names of the journal and the report are derived, also if `file` is a pipe."""
     if file == STDIN or names_descriptor(file) or not (file.is_file() or file.is_dir()):
         return Path("stdin")
@@ -221,7 +221,7 @@ async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> Non
 
 
 @contextlib.contextmanager
-def _reporting(journal: Journal) -> Iterator[None]:
+def _report_progress_on_error(journal: Journal) -> Iterator[None]:
     try:
         yield
     except (Unavailable, CallerError) as error:
@@ -268,9 +268,9 @@ def export_command(
     If BUCKET has no keys, FILE stays as it is, and the exit code is 4. A bucket that has properties gets an empty
     export and a warning instead, unless that would replace an earlier export, or BUCKET is a deleted DynamoDB table.
     """
-    name, patience = bucket_bytes(bucket), Patience(patience_s)
+    name, patience = bucket_bytes(bucket), RetryWindow(patience_s)
     file = None if isinstance(file, Path) and names_stdout(file) else file
-    local = uploaded(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
+    local = upload_on_exit(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
     with local as path, written(path) as out:
         count = asyncio.run(_export(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
         if not (count or allow_empty):
@@ -305,7 +305,7 @@ async def _export(
     to_stream: bool,
     accepts_partial: bool,
     concurrency: int,
-    patience: Patience,
+    patience: RetryWindow,
 ) -> int:
     escapes = out.isatty()
     terminal = sys.stderr.isatty() and not escapes  # A counter would garble lines that go to the terminal.
@@ -321,13 +321,13 @@ async def _export(
         properties = await patience.call(access.bucket(name).properties)
         has_ttl = bool(properties["ttl"])
         if not accepts_partial and can_split_transactions(properties):
-            with spooled(write) if to_stream else contextlib.nullcontext(out) as file:
+            with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
                 count = await WholeExport(access, name, file, patience, on_page, has_ttl).run()
         else:
             exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page)
             names_format = has_ttl
             async for line in exporter.lines():
-                write(marked(line, names_format))
+                write(with_format_marker(line, names_format))
                 names_format = False
             if not accepts_partial and can_split_transactions(await patience.call(access.bucket(name).properties)):
                 raise Unavailable("the bucket began to accept transactions during the export. Run the export again")

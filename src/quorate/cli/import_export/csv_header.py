@@ -92,13 +92,13 @@ def _header_among(rows: list[Header], key_field: str) -> Header | None:
     return None
 
 
-def _trimmed(name: str) -> str:
+def _trim_name(name: str) -> str:
     text = name.strip()
     return text[1:-1] if text != name and len(text) > 1 and text[0] == text[-1] == '"' else text
 
 
 def _loose(name: str) -> str:
-    return re.sub(r"[\s_-]+", " ", _trimmed(name)).casefold()
+    return re.sub(r"[\s_-]+", " ", _trim_name(name)).casefold()
 
 
 def _finished(header: Header, key_field: str, layout: Layout) -> Header:
@@ -107,16 +107,16 @@ def _finished(header: Header, key_field: str, layout: Layout) -> Header:
     if layout.trim and key_field == key_field.strip():
         padded = tuple(index for index, name in enumerate(names) if name.strip() and name.endswith(" "))
         header = header._replace(spaced=any(name.startswith(" ") for name in names[1:]), padded=padded)
-        names = [_trimmed(name) for name in names]
+        names = [_trim_name(name) for name in names]
     if key_field not in names:
         alike = [name for name in names if _loose(name) == _loose(key_field)]
         if len(alike) > 1:
             raise CallerError(f"the key may be in the column {' or '.join(alike)}. Choose one with --key")
         names[names.index(alike[0])] = key_field
-    return _checked(header._replace(columns=names))
+    return _check_header(header._replace(columns=names))
 
 
-def _checked(header: Header) -> Header:
+def _check_header(header: Header) -> Header:
     names = sorted(name for name in header.columns if name)
     if repeated := sorted({name for name, following in pairwise(names) if name == following}):
         raise CallerError(f"the header has duplicate column names: {', '.join(repeated)}. Rename them")

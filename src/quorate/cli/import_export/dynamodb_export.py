@@ -32,7 +32,7 @@ SUMMARY: Final = "manifest-summary.json"
 FILES: Final = "manifest-files.json"
 _DEPTH_MAX: Final = 4
 """How many levels of subfolders are searched for an export."""
-_AGAIN: Final = "Download the whole export again, such as with `aws s3 sync`"
+_DOWNLOAD_ADVICE: Final = "Download the whole export again, such as with `aws s3 sync`"
 
 
 class _Summary(msgspec.Struct, rename="camel"):
@@ -64,7 +64,7 @@ def write_items(path: Path, out: BinaryIO) -> None:
     summary, files = _manifests(folder)
     count = sum(_copy(_path_of(folder, one), one, out) for one in files)
     if summary.item_count not in (None, count):
-        raise CallerError(f"its files have {count} items, but {SUMMARY} lists {summary.item_count}. {_AGAIN}")
+        raise CallerError(f"its files have {count} items, but {SUMMARY} lists {summary.item_count}. {_DOWNLOAD_ADVICE}")
 
 
 def _folder_of(path: Path) -> Path:
@@ -86,10 +86,10 @@ def _folder_of(path: Path) -> Path:
 
 def _manifests(folder: Path) -> tuple[_Summary, list[_DataFile]]:
     try:
-        summary = msgspec.json.decode(_existing(folder / SUMMARY).read_bytes(), type=_Summary)
-        files = msgspec.json.Decoder(_DataFile).decode_lines(_existing(folder / FILES).read_bytes())
+        summary = msgspec.json.decode(_require_file(folder / SUMMARY).read_bytes(), type=_Summary)
+        files = msgspec.json.Decoder(_DataFile).decode_lines(_require_file(folder / FILES).read_bytes())
     except msgspec.DecodeError as error:
-        raise CallerError(f"a manifest is damaged ({error}). {_AGAIN}") from None
+        raise CallerError(f"a manifest is damaged ({error}). {_DOWNLOAD_ADVICE}") from None
     if summary.output_format != "DYNAMODB_JSON":
         raise CallerError(f"the export has the format {summary.output_format}. Export the table as DynamoDB JSON")
     if summary.export_type != "FULL_EXPORT":
@@ -101,19 +101,19 @@ def _path_of(folder: Path, file: _DataFile) -> Path:
     return folder / "data" / PurePosixPath(file.key).name
 
 
-def _existing(path: Path) -> Path:
+def _require_file(path: Path) -> Path:
     if not path.is_file():
-        raise CallerError(f"{path} is missing. {_AGAIN}")
+        raise CallerError(f"{path} is missing. {_DOWNLOAD_ADVICE}")
     return path
 
 
 def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
     """Check one data file against the manifest, append its items to `out`, and return their number."""
     count, last = 0, b"\n"
-    with _existing(path).open("rb") as file:
+    with _require_file(path).open("rb") as file:
         digest = hashlib.file_digest(file, lambda: hashlib.md5(usedforsecurity=False)).digest()
         if listed.md5_checksum not in ("", b64encode(digest).decode()):
-            raise CallerError(f"{path} does not match its checksum in {FILES}. {_AGAIN}")
+            raise CallerError(f"{path} does not match its checksum in {FILES}. {_DOWNLOAD_ADVICE}")
         file.seek(0)
         try:
             with gzip.open(file) as items:
@@ -121,12 +121,12 @@ def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
                     out.write(chunk)
                     count, last = count + chunk.count(b"\n"), chunk[-1:]
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-            raise CallerError(f"{path} is damaged ({error}). {_AGAIN}") from None
+            raise CallerError(f"{path} is damaged ({error}). {_DOWNLOAD_ADVICE}") from None
     if last != b"\n":
         out.write(b"\n")
         count += 1
     if listed.item_count not in (None, count):
-        raise CallerError(f"{path} has {count} items, but {FILES} lists {listed.item_count}. {_AGAIN}")
+        raise CallerError(f"{path} has {count} items, but {FILES} lists {listed.item_count}. {_DOWNLOAD_ADVICE}")
     return count
 
 

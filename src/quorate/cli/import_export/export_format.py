@@ -103,7 +103,7 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
     return key, values
 
 
-def marked(line: bytes, names_format: bool = False) -> bytes:
+def with_format_marker(line: bytes, names_format: bool = False) -> bytes:
     """Add the format marker to a line from `write_line`: a trailing space, and with `names_format` the format's
     number."""
     if names_format:

@@ -24,10 +24,10 @@ from msgspec.structs import replace
 from quorate._platform import names_descriptor, sync_file
 from quorate.base.errors import CallerError, Forbidden, Overloaded, QuorateError, Unavailable
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import Link
 from quorate.cli.import_export.bulk_client import BucketSource, ClusterAccess, old_nodes_refused
-from quorate.cli.import_export.export_format import Value, marked, read_value, write_line
+from quorate.cli.import_export.export_format import Value, read_value, with_format_marker, write_line
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.server.directory.json_files import reason
 
@@ -70,7 +70,7 @@ class Exporter:
     """
 
     source: BucketSource
-    patience: Patience
+    patience: RetryWindow
     concurrency: int = CONCURRENCY_DEFAULT
     on_page: Callable[[int], None] = lambda count: None
     keys: int = 0
@@ -143,7 +143,7 @@ class WholeExport:
     access: ClusterAccess
     bucket: bytes
     out: BinaryIO
-    patience: Patience
+    patience: RetryWindow
     on_keys: Callable[[int], None]
     has_ttl: bool = False
     _link: Link | None = None
@@ -191,7 +191,7 @@ class WholeExport:
         return await self.patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
 
     def _write_line(self, line: bytes) -> None:
-        self.out.write(marked(line, self.has_ttl and not self.out.tell()))
+        self.out.write(with_format_marker(line, self.has_ttl and not self.out.tell()))
 
     async def _ask(self, *arguments: bytes | str | int) -> Any:
         await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
@@ -242,7 +242,7 @@ def written(path: Path | None) -> Iterator[BinaryIO]:
             yield sys.stdout.buffer
             sys.stdout.buffer.flush()
         else:
-            with path.open("ab") if is_stream(path) else _replacing(Path(os.path.realpath(path))) as file:
+            with path.open("ab") if is_stream(path) else _replace_atomically(Path(os.path.realpath(path))) as file:
                 yield file
     except BrokenPipeError:
         raise
@@ -251,7 +251,7 @@ def written(path: Path | None) -> Iterator[BinaryIO]:
 
 
 @contextlib.contextmanager
-def _replacing(path: Path) -> Iterator[BinaryIO]:
+def _replace_atomically(path: Path) -> Iterator[BinaryIO]:
     partial = path.with_name(path.name + ".partial")
     try:
         partial.unlink(missing_ok=True)
@@ -267,7 +267,7 @@ def _replacing(path: Path) -> Iterator[BinaryIO]:
 
 
 @contextlib.contextmanager
-def spooled(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
+def spool_lines(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
     """Yield a temporary file, and pass its lines to `write` once the block has succeeded."""
     with contextlib.ExitStack() as stack:
         try:

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown
 from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, halves
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
@@ -64,7 +64,7 @@ class Importer:
     rows: Rows
     sink: BucketSink
     journal: Journal
-    patience: Patience
+    patience: RetryWindow
     concurrency: int = CONCURRENCY_DEFAULT
     on_progress: Callable[[Progress], None] = lambda progress: None
     in_bulk: InBulk | None = None
@@ -134,7 +134,10 @@ class Importer:
             self.lacks_ttl |= any(one.by_bucket for row in batch if isinstance(row, Row) for one in row.values)
             return batch
         times = self._ttl_ms, self.journal.progress.sent_ms, int(time.time() * 1000)
-        return [replace(row, values=renewed(row.values, *times)) if isinstance(row, Row) else row for row in batch]
+        return [
+            replace(row, values=with_new_bucket_ttl(row.values, *times)) if isinstance(row, Row) else row
+            for row in batch
+        ]
 
     async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
         """Store the rows of `batch`, and return the rejected ones in file order."""
@@ -164,7 +167,7 @@ class Importer:
                 if row.values[0].members_before:
                     parts.insert(0, row)
                     continue
-                result = await _try(self._put_first, row, rejected)
+                result = await _put_or_reject(self._put_first, row, rejected)
                 begun = self._begun_by(row, result)
                 last_begun = last_begun or begun
                 if not isinstance(result, CallerError):
@@ -175,7 +178,7 @@ class Importer:
             # If the file was split and lacks the first part, the later parts continue what the key already holds.
             self._first_parts[key] = first or self._begun_by(rows[0])
             for part in parts:
-                if isinstance(await _try(self._put_later_part, part, rejected), Exception):
+                if isinstance(await _put_or_reject(self._put_later_part, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
             if last_begun and last_begun.is_rejected:
                 # The next batch must continue the key's last row, even if an earlier one was stored instead.
@@ -190,7 +193,7 @@ class Importer:
     async def _put_first(self, row: Row) -> str:
         if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPES):
             context = await self._put_part(row, self._begun_by(row))
-            has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_gone(row.key)
+            has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)
             return _FIELDS_EXPIRED if has_ended else context
         await self._put(row)
         return ""
@@ -211,7 +214,7 @@ class Importer:
         if first.expires_ms and first.expires_ms <= time.time() * 1000:
             # Check the key itself, because clients may have extended the TTL of a collection that this import has
             # begun.
-            if first.expires_ms <= first.sent_ms or await self._is_gone(row.key):
+            if first.expires_ms <= first.sent_ms or await self._is_absent(row.key):
                 return ""
             if value.members_before:
                 # Send no expiry with this part, so that the key keeps its current one.
@@ -241,7 +244,7 @@ class Importer:
         for index, value in enumerate(row.values):
             if value.expires_ms and value.expires_ms <= now_ms:
                 continue
-            if value.expires_ms is None and may_have_ended and await self._is_gone(row.key):
+            if value.expires_ms is None and may_have_ended and await self._is_absent(row.key):
                 continue
             after = await self._put_value(row, value, operation_id(progress.run, row.line, index), context)
             if context is not None:
@@ -249,7 +252,7 @@ class Importer:
             if value.expires_ms is None and self._ttl_ms:
                 may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
 
-    async def _is_gone(self, key: bytes) -> bool:
+    async def _is_absent(self, key: bytes) -> bool:
         return not await self.patience.call(partial(self.sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
@@ -278,7 +281,7 @@ class Importer:
         return after
 
 
-async def _try(put: Callable[[Row], Awaitable[str]], row: Row, rejected: list[Rejected]) -> str | Exception:
+async def _put_or_reject(put: Callable[[Row], Awaitable[str]], row: Row, rejected: list[Rejected]) -> str | Exception:
     try:
         return await put(row)
     except Forbidden:
@@ -311,7 +314,7 @@ def operation_id(run: str, line: int, index: int = 0) -> int:
     return 10**18 + int.from_bytes(digest, "big") % (8 * 10**18)
 
 
-def renewed(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
+def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
     """Return `values`, oldest first, with the new bucket's `ttl` in place of the old one's, unless they have expired.
 
     Expiry is judged at `sent_ms`, when their batch was first sent, so a resumed import completes the keys it has begun.

@@ -167,7 +167,7 @@ class Settings(NamedTuple):
     journal_path: Path | None
     rejects_path: Path | None
 
-    def files_beside(self, file: Path) -> tuple[Path, Path]:
+    def journal_and_report_paths(self, file: Path) -> tuple[Path, Path]:
         """Return the paths of the journal and the report. By default, they are named after `file`."""
         return (
             self.journal_path or file.with_name(file.name + ".quorate-import"),

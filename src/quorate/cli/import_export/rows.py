@@ -35,7 +35,7 @@ EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * ELEMENTS_BYTES_MAX)
 """The largest line in an export. It can have four of the largest members, and JSON may need six bytes for one."""
 EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-DETECTED = Layout()
+DETECT_LAYOUT = Layout()
 _PIECE_BYTES = 1024
 _LINE_END = re.compile(rb"\r\n?|\n")
 
@@ -57,7 +57,7 @@ class Rejected(msgspec.Struct, frozen=True, gc=False):
     excerpt: str
 
 
-def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout = DETECTED) -> Rows:
+def open_rows(path: Path, file: BinaryIO, key_field: str | None, layout: Layout = DETECT_LAYOUT) -> Rows:
     """Return a reader for `file`: an export, or CSV or JSON Lines whose keys are in `key_field`.
 
     Raises `CallerError` for any other format, and `NewerFormat` if a newer version has exported it.
@@ -218,7 +218,7 @@ class CsvRows(Rows):
     Empty rows, empty columns without a name, and repeats of the header (in concatenated files) are left out.
     """
 
-    def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECTED) -> None:
+    def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
         super().__init__(file)
         self._key_field = key_field
         self._after_first_line = (0, 0)

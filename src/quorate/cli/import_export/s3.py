@@ -59,7 +59,7 @@ def transfer_bar(total_bytes: int, verb: str) -> Iterator[Callable[[int], None]]
 
 
 @contextmanager
-def uploaded(store: ObjectStore) -> Iterator[Path]:
+def upload_on_exit(store: ObjectStore) -> Iterator[Path]:
     """Yield a temporary path. If the block succeeds, the file there replaces the object that `store` names."""
     if not store.prefix:
         raise CallerError(f"name the object to write, such as {store}/export.jsonl")
@@ -68,17 +68,17 @@ def uploaded(store: ObjectStore) -> Iterator[Path]:
         path = folder / "export"
         yield path
         with transfer_bar(path.stat().st_size, "uploaded") as on_bytes:
-            store.upload("", _counted(pieces(path), on_bytes), path.stat().st_size)
+            store.upload("", _count_bytes(pieces(path), on_bytes), path.stat().st_size)
 
 
-def _counted(content: Iterator[bytes], on_bytes: Callable[[int], None]) -> Iterator[bytes]:
+def _count_bytes(content: Iterator[bytes], on_bytes: Callable[[int], None]) -> Iterator[bytes]:
     for piece in content:
         yield piece
         on_bytes(len(piece))
 
 
 @contextmanager
-def downloaded(store: ObjectStore) -> Iterator[Path]:
+def download_temporarily(store: ObjectStore) -> Iterator[Path]:
     """Yield a temporary copy, with the same name, of the object or the whole DynamoDB export that `store` names."""
     if PurePosixPath(store.prefix).name in (SUMMARY, FILES):
         store = ObjectStore(str(store).rpartition("/")[0])

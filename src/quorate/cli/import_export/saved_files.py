@@ -28,7 +28,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.saved_text import encoding_of
-from quorate.cli.common.options import F, stacked
+from quorate.cli.common.options import F, stack_decorators
 from quorate.cli.import_export import dynamodb_export
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, EXPORT_ROW_BYTES_MAX, ROW_BYTES_MAX, is_csv
@@ -36,7 +36,7 @@ from quorate.server.directory.json_files import reason
 
 STDIN = Path("-")
 _CHUNK_BYTES = 1024 * 1024
-_CHARACTERS_JUDGED = 1_000
+_SAMPLE_CHARACTERS = 1_000
 _ARCHIVES: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {
     rb"\x1f\x8b": ("gzip", gzip.open),
     rb"BZh[1-9]1AY&SY": ("bzip2", bz2.open),
@@ -65,7 +65,7 @@ def layout_options(function: F) -> F:
     def command(*arguments: Any, **options: Any) -> Any:
         return function(*arguments, layout=Layout(*[options.pop(name) for name in Layout._fields]), **options)
 
-    options = stacked(
+    options = stack_decorators(
         click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
         click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
         click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
@@ -106,7 +106,7 @@ def open_saved(path: Path, layout: Layout) -> Iterator[BinaryIO]:
                 dynamodb_export.write_items(path, file)
             else:
                 file = sys.stdin.buffer if path == STDIN else stack.enter_context(path.open("rb"))
-                file = _converted(path, file, layout, stack)
+                file = _convert_file(path, file, layout, stack)
         except OSError as error:
             raise CallerError(f"cannot read {path}: {reason(error)}") from None
         except CallerError as error:
@@ -125,7 +125,7 @@ def size_of(file: BinaryIO) -> int:
     return os.fstat(file.fileno()).st_size
 
 
-def _converted(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> BinaryIO:
+def _convert_file(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) -> BinaryIO:
     def through(convert: Callable[[BinaryIO, BinaryIO], object]) -> BinaryIO:
         out = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
         if file.seekable():
@@ -183,7 +183,7 @@ def _check_utf_8(file: BinaryIO) -> None:
     file.seek(0)
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
     valid = invalid = lines = first_line = 0
-    while valid + invalid < _CHARACTERS_JUDGED and (chunk := file.read(_CHUNK_BYTES)):
+    while valid + invalid < _SAMPLE_CHARACTERS and (chunk := file.read(_CHUNK_BYTES)):
         text = decoder.decode(chunk)
         if not text.isascii():
             bad = re.findall("[\udc80-\udcff]", text)
@@ -258,33 +258,33 @@ class _Text:
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-        self._text, self._at = "", 0
+        self._text, self._position = "", 0
         self.line = 1
 
     def skip(self, count: int) -> None:
-        self.line += self._text.count("\n", self._at, self._at + count)
-        self._at += count
+        self.line += self._text.count("\n", self._position, self._position + count)
+        self._position += count
 
     def peek(self) -> str:
         """Skip white space, and return the next character without consuming it. Return "" at the end of the file."""
         while True:
-            space = _SPACE.match(self._text, self._at)
+            space = _SPACE.match(self._text, self._position)
             self.skip(len(space[0]) if space else 0)
-            if self._at < len(self._text) or not self._read():
-                return self._text[self._at : self._at + 1]
+            if self._position < len(self._text) or not self._read():
+                return self._text[self._position : self._position + 1]
 
     def take_value(self) -> bytes:
         while True:
             try:
-                size = _decode(self._text, self._at)[1] - self._at
+                size = _decode(self._text, self._position)[1] - self._position
                 # A value that ends exactly at the buffer's end may be a number with more digits, so read on.
-                if self._at + size < len(self._text) or not self._read():
+                if self._position + size < len(self._text) or not self._read():
                     break
             except (json.JSONDecodeError, RecursionError) as error:
-                if len(self._text) - self._at > ROW_BYTES_MAX or not self._read():
+                if len(self._text) - self._position > ROW_BYTES_MAX or not self._read():
                     cause = getattr(error, "msg", "it is nested too deeply")
                     raise CallerError(f"line {self.line}: the row of the JSON array is not valid: {cause}") from None
-        value = self._text[self._at : self._at + size].encode("utf-8", "surrogateescape")
+        value = self._text[self._position : self._position + size].encode("utf-8", "surrogateescape")
         self.skip(size)
         if b"\n" not in value and b"\r" not in value:
             return value
@@ -295,6 +295,6 @@ class _Text:
             return b" ".join(value.splitlines())
 
     def _read(self) -> bool:
-        data = self._source.read(max(_READ_BYTES, len(self._text) - self._at))
-        self._text, self._at = self._text[self._at :] + self._decoder.decode(data, not data), 0
+        data = self._source.read(max(_READ_BYTES, len(self._text) - self._position))
+        self._text, self._position = self._text[self._position :] + self._decoder.decode(data, not data), 0
         return bool(data)

@@ -50,7 +50,7 @@ class TableTarget:
             self._can_hold_table = link.document("KV.BUCKET", bucket)["conflicts"] == "none"
             name = canonical_name(bucket, DESCRIPTION_KEY)
             _, siblings, *_ = link.command("KV.GET", name, "TIMEOUT", REQUEST_TIMEOUT_MAX_MS)
-        self._table = _described(siblings[-1][0]) if siblings and self._can_hold_table else None
+        self._table = _table_description(siblings[-1][0]) if siblings and self._can_hold_table else None
 
     def rows_to_add(self, path: Path, file: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
         """Return a reader for `quorate import`. Raises `CallerError` if the rows of `file` cannot become items of the
@@ -95,7 +95,7 @@ class TableTarget:
         """Return the table description in `export`, or None, as in a later part of a split file. Raises
         `CallerError`."""
         values = export.values_of(DESCRIPTION_KEY)
-        exported = _described(values[-1].data) if values else None
+        exported = _table_description(values[-1].data) if values else None
         if exported and not self._can_hold_table:
             raise CallerError(f"a table needs conflicts=none. Run `quorate bucket set {self._bucket} conflicts=none`")
         first = next(iter(export), None)
@@ -115,7 +115,7 @@ def _decoded(data: bytes) -> Table | None:
         return None
 
 
-def _described(data: bytes) -> Table | None:
+def _table_description(data: bytes) -> Table | None:
     return table if (table := _decoded(data)) and not table.deleting else None
 
 
@@ -129,7 +129,7 @@ class _Items:
         """The declared type of each key attribute."""
 
     def of_texts(self, fields: dict[str, str]) -> tuple[bytes, list[Value]]:
-        typed = {name: self._typed(name, text) for name, text in fields.items() if text}
+        typed = {name: self._typed_value(name, text) for name, text in fields.items() if text}
         if (ttl := self._table.ttl_attribute) in typed and ttl not in self.kinds:
             with suppress(CallerError):  # This attribute may hold any value, so keep it as text if it is not a number.
                 typed[ttl] = {"N": canonical(fields[ttl])}
@@ -142,13 +142,15 @@ class _Items:
         # A plain key is never an object, so this row must be DynamoDB JSON.
         if isinstance(row.get(partition_key), dict):
             return self._stored(row)
-        return self._stored({name: self._typed(name, value) for name, value in row.items() if self._has(name, value)})
+        return self._stored(
+            {name: self._typed_value(name, value) for name, value in row.items() if self._keeps_attribute(name, value)}
+        )
 
-    def _has(self, name: str, value: Any) -> bool:
+    def _keeps_attribute(self, name: str, value: Any) -> bool:
         """False for a null index key, which is left out of the item, so that the item is not in that index."""
         return value is not None or name not in self.kinds
 
-    def _typed(self, name: str, value: Any) -> dict[str, Any]:
+    def _typed_value(self, name: str, value: Any) -> dict[str, Any]:
         return {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else _with_type(value)
 
     def _stored(self, given: dict[str, Any]) -> tuple[bytes, list[Value]]:
@@ -213,11 +215,11 @@ def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -
     for bucket in buckets:
         if bucket.startswith(BUCKET_PREFIX):
             with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
-                if not any(_renewed(link, bucket, staged) for _ in range(_ATTEMPTS)):
+                if not any(_renew_stream(link, bucket, staged) for _ in range(_ATTEMPTS)):
                     raise Unavailable("the table keeps changing, so its loaded stream could not be replaced")
 
 
-def _renewed(link: Link, bucket: bytes, staged: int) -> bool:
+def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:
     """Give the table in `bucket` a new stream. Return False if a client changed the table's description
     concurrently."""
     name = canonical_name(bucket, DESCRIPTION_KEY)

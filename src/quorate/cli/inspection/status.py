@@ -192,10 +192,10 @@ def status_row(
     visible. Quantiles cannot be added, so it shows the highest, which is an upper bound.
     """
     reports = [member["report"] for member in members]
-    rates = _told(reports, "background_rate_per_s")
-    hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _told(reports, "hints")]
-    free = _told(reports, "disk_free_fraction")
-    uptimes = _told(reports, "uptime_s")
+    rates = _reported_values(reports, "background_rate_per_s")
+    hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _reported_values(reports, "hints")]
+    free = _reported_values(reports, "disk_free_fraction")
+    uptimes = _reported_values(reports, "uptime_s")
     gets, puts = (_requests(reports, kind) for kind in ("get", "put"))
     return [
         name,
@@ -210,7 +210,7 @@ def status_row(
         "–" if gets is None else str(gets[0]),
         "–" if puts is None else str(puts[0]),
         _in_flight(reports),
-        _compared(_told(reports, "anti_entropy")),
+        _anti_entropy_text(_reported_values(reports, "anti_entropy")),
         duration_text(min(uptimes)) if uptimes else "–",
         f"{sum(rates)}/s" if rates else "–",
         addresses_text([member["client_address"] for member in members]),
@@ -219,7 +219,7 @@ def status_row(
 
 def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
     """Return how many requests of this `kind` succeeded and failed in `reports`, or None if there are no figures."""
-    results = [found[kind] for found in _told(reports, "requests")]
+    results = [found[kind] for found in _reported_values(reports, "requests")]
     if not results:
         return None
     done = sum(found.get(result, 0) for found in results for result in ("ok", "siblings", "not_found"))
@@ -228,11 +228,11 @@ def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
 
 def _slowest(reports: list[Document], kind: str) -> str:
     """Format the highest 99th-percentile latency of this `kind` of request in `reports`."""
-    found = [latency[kind]["p99"] for latency in _told(reports, "latency_ms")]
+    found = [latency[kind]["p99"] for latency in _reported_values(reports, "latency_ms")]
     return f"{max(known):.3g}" if (known := [each for each in found if each is not None]) else "–"
 
 
-def _told(reports: list[Document], field: str) -> list[Any]:
+def _reported_values(reports: list[Document], field: str) -> list[Any]:
     return [report[field] for report in reports if report.get(field) is not None]
 
 
@@ -259,13 +259,16 @@ def _seen_as(opinions: list[Document | None]) -> Text:
 
 
 def _in_flight(reports: list[Document]) -> str:
-    running, limits = _told(reports, "in_flight_requests"), _told(reports, "requests_in_flight_max")
+    running, limits = (
+        _reported_values(reports, "in_flight_requests"),
+        _reported_values(reports, "requests_in_flight_max"),
+    )
     if not running:
         return "–"
     return f"{sum(running)} of {sum(limits)}" if len(limits) == len(running) else str(sum(running))
 
 
-def _compared(found: list[Document]) -> str:
+def _anti_entropy_text(found: list[Document]) -> str:
     """Format the anti-entropy progress of these nodes: the partitions compared, and the time of a full round."""
     if not found:
         return "–"

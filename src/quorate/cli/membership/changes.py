@@ -25,7 +25,7 @@ from quorate.cli.common.options import (
     confirm,
     even_if_running_option,
     remedy_options,
-    stacked,
+    stack_decorators,
     yes_option,
 )
 from quorate.cli.connections import cluster_link
@@ -43,14 +43,14 @@ CHANGE_SEEN_WITHIN_S = 3.0
 FLOWS_SHOWN_MAX = 20
 
 
-_change_options = stacked(
+_change_options = stack_decorators(
     click.option("--plan-only", is_flag=True, help="Show the plan without starting it."),
     yes_option,
     node_options,
 )
 
 
-_stopped_options = stacked(
+_stopped_options = stack_decorators(
     click.option(
         "--stopped",
         is_flag=True,
@@ -64,7 +64,7 @@ _stopped_options = stacked(
 _region_option = click.option("--region", help="Instead of NODE: all nodes in this region.")
 
 
-def _whom(name: str | None, region: str | None) -> dict[str, str]:
+def _target_argument(name: str | None, region: str | None) -> dict[str, str]:
     if name is not None and region is not None:
         raise click.UsageError("name a node or a region, not both")
     if region is not None:
@@ -74,7 +74,7 @@ def _whom(name: str | None, region: str | None) -> dict[str, str]:
     return {"node": name}
 
 
-def _each(names: tuple[str, ...], change: Callable[[str | None], int]) -> int:
+def _for_each_node(names: tuple[str, ...], change: Callable[[str | None], int]) -> int:
     """Run `change` for each node, or once without a name. Stop at the first failure, and return its exit code."""
     return next(filter(None, map(change, names or [None])), OK)
 
@@ -92,7 +92,7 @@ def join_command(names: tuple[str, ...], region: str | None, **how: Any) -> int:
     To add all workers of a host, use the host's name: n4 for n4.1 and n4.2. `leave`, `replace`, `weight` and `force`
     accept it too.
     """
-    return _each(names, lambda name: _change({"kind": "join", **_whom(name, region)}, **how))
+    return _for_each_node(names, lambda name: _change({"kind": "join", **_target_argument(name, region)}, **how))
 
 
 @click.command("leave", epilog="\b\nExamples:\n  quorate leave n4\n  quorate leave n4 --stopped")
@@ -109,7 +109,7 @@ def leave_command(names: tuple[str, ...], region: str | None, **how: Any) -> int
 
     A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
     """
-    return _each(names, lambda name: _removal({"kind": "leave", **_whom(name, region)}, **how))
+    return _for_each_node(names, lambda name: _removal({"kind": "leave", **_target_argument(name, region)}, **how))
 
 
 @click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")
@@ -191,7 +191,7 @@ def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, 
             _wait_for_others(link)
             plan, begun = _begin(link, change, yes, as_json)
             if begun is not None:
-                return _look_on(link, change, plan, begun, as_json)
+                return _wait_for_plan(link, change, plan, begun, as_json)
             click.echo("the cluster has changed in the meantime: planning again", err=True)
     raise Unavailable(f"the cluster changed {PLANS_MAX} times before the plan could start; try again")
 
@@ -270,7 +270,7 @@ def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | N
         cluster_link.pause()
 
 
-def _look_on(
+def _wait_for_plan(
     link: ClusterLink, change: dict[str, Any], plan: dict[str, Any], begun: dict[str, Any], as_json: bool
 ) -> int:
     """Wait for the end of a committed plan, and report the outcome."""

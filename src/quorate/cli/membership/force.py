@@ -26,9 +26,9 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.membership.transfers import print_transfers
 from quorate.interface.store import NO_REMEDY, Remedy
-from quorate.metadata.workers import called
+from quorate.metadata.workers import nodes_named
 
-WORD = "lost"
+CONFIRMATION = "lost"
 ID_DIGITS_MIN = 6
 
 
@@ -68,7 +68,7 @@ def force_command(
     with ClusterLink(*cluster) as link:
         members = link.document("KV.MEMBERS")["members"]
         ring = link.document("KV.RING")
-        staying = _staying(members, lost)
+        staying = _remaining_members(members, lost)
         if not yes:
             _ask(ring["cluster_id"], lost, staying, _preview(link, lost, chosen))
         insisting = ("RUNNING",) if even_if_running else ()
@@ -82,12 +82,12 @@ def force_command(
             click.echo(warning)
 
 
-def _staying(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
+def _remaining_members(members: list[dict[str, Any]], lost: tuple[str, ...]) -> list[str]:
     """The names of the remaining members. Raises `CallerError` if `lost` names an unknown node, or all nodes."""
     known = [msgspec.convert(member, Member) for member in members]
     gone: list[Member] = []
     for name in lost:
-        found = called(known, name)
+        found = nodes_named(known, name)
         if not found:
             names = ", ".join(member.name for member in known)
             raise CallerError(f"no member is named '{name}'. Members: {names}")
@@ -119,10 +119,10 @@ def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: l
     for warning in warnings:
         click.echo(f"{click.style('warning:', fg='yellow', bold=True)} {warning}", err=True)
     typed = click.prompt(
-        f"Type '{WORD}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to continue",
+        f"Type '{CONFIRMATION}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to continue",
         default="",
         show_default=False,
         err=True,
     ).strip()
-    if typed != WORD and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
+    if typed != CONFIRMATION and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
         end_unchanged()

@@ -69,7 +69,7 @@ def watch_plan(link: ClusterLink, document: dict[str, Any]) -> dict[str, Any]:
             def ended(found: dict[str, Any]) -> bool:
                 if found["plan"] == plan:
                     warn_of_obstacles(found)
-                    show_bar(*progress.told(found, time.monotonic()))
+                    show_bar(*progress.update(found, time.monotonic()))
                 return bool(found["plan"] != plan)
 
             return link.until(ended, "KV.TRANSFERS", document["ring_version"])
@@ -157,7 +157,7 @@ class PlanProgress:
         self._wanted: dict[str, int] = {}
         self._first: tuple[float, int] | None = None
 
-    def told(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
+    def update(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
         """Take in a new document. Return the share of the data that has been copied, from 0 to 1, and a progress
         text."""
         members = document["members"]
@@ -203,12 +203,12 @@ def waits_of(document: dict[str, Any]) -> list[str]:
     for member in document["members"]:
         for wait in member.get("waits_for", []):
             members = ", ".join(wait["members"]) or "nobody"
-            what = f"partitions {_shortened(wait['partitions'])} from {members}: " if wait["partitions"] else ""
+            what = f"partitions {_shorten_ranges(wait['partitions'])} from {members}: " if wait["partitions"] else ""
             found.append(f"{member['name']}: {what}{wait['reason']}")
     return found
 
 
-def _shortened(ranges: str) -> str:
+def _shorten_ranges(ranges: str) -> str:
     """Shorten a long list of partition ranges for the screen. The JSON output has the whole list."""
     if len(ranges) <= RANGES_LENGTH_MAX:
         return ranges

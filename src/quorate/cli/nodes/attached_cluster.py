@@ -28,7 +28,7 @@ import msgspec
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
 from quorate.cli.nodes.forked_node import ForkedNode, prepare_forks
 from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_OFFSET, LocalCluster, plan_cluster
-from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, state_of, tell
+from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, send_to_child, state_of
 from quorate.interface.local_control import ORDER_TIMEOUT_S, LocalAddresses, Order, Reply
 from quorate.net.address import split_address
 from quorate.server.addresses import LOOPBACK
@@ -60,7 +60,7 @@ class AttachedCluster(Supervisor):
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, ended.set)
         async with asyncio.TaskGroup() as self._group:
-            obeying = self._group.create_task(self._obey(channel, first))
+            obeying = self._group.create_task(self._read_orders(channel, first))
             obeying.add_done_callback(lambda _: ended.set())
             # A fork of the parent can keep the channel open after the parent's end.
             while not ended.is_set() and os.getppid() == first.parent:
@@ -70,7 +70,7 @@ class AttachedCluster(Supervisor):
             self._stop_requests = 1
             await (self._kill_nodes(self._children) if self._is_temporary else self._stop())
 
-    async def _obey(self, channel: socket.socket, order: Order) -> None:
+    async def _read_orders(self, channel: socket.socket, order: Order) -> None:
         reader, writer = await asyncio.open_connection(sock=channel)
         with closing(writer), suppress(ConnectionError):
             while True:
@@ -101,7 +101,7 @@ class AttachedCluster(Supervisor):
         match order.do:
             case "start":
                 await self._start_nodes(spec.name for spec in self.nodes_to_start())
-                await self._until(self._is_connected)
+                await self._wait_until(self._is_connected)
                 if not self._is_temporary:
                     mark_served(self._plan.cluster_path)
             case "kill":
@@ -111,7 +111,7 @@ class AttachedCluster(Supervisor):
                 await self._start_nodes(names)
             case "partition" | "heal":
                 self._cut_off = frozenset(order.names)
-                for child in self._living():
+                for child in self._running_children():
                     self._send_partition(child)
             case "reset":
                 await self._reset()
@@ -139,7 +139,7 @@ class AttachedCluster(Supervisor):
             if spec.name in wanted:
                 await self._start(spec)
         children = [self._children[name] for name in wanted]
-        await self._until(lambda: all(child.ready or child.ended.is_set() for child in children))
+        await self._wait_until(lambda: all(child.ready or child.ended.is_set() for child in children))
         for child in children:
             if child.ended.is_set():
                 raise StartupError(f"{child.spec.name} did not start ({describe_exit(child.process.returncode or 0)})")
@@ -153,16 +153,18 @@ class AttachedCluster(Supervisor):
 
     def _report_end(self, child: Child, code: int) -> None:
         if not child.killed:
-            self._say(f"{child.spec.name} ended ({describe_exit(code)}).", "yellow")
+            self._print_notice(f"{child.spec.name} ended ({describe_exit(code)}).", "yellow")
 
     def _send_partition(self, child: Child) -> None:
-        others = [member.number for name, member in self._members.items() if self._are_apart(name, child.spec.name)]
-        tell(child, {"do": "partition", "members": others})
+        others = [
+            member.number for name, member in self._members.items() if self._are_partitioned(name, child.spec.name)
+        ]
+        send_to_child(child, {"do": "partition", "members": others})
         if child.cut:  # The dashboard has cut this node off.
             child.cut = False
-            tell(child, {"do": "heal"})
+            send_to_child(child, {"do": "heal"})
 
-    def _are_apart(self, one: str, other: str) -> bool:
+    def _are_partitioned(self, one: str, other: str) -> bool:
         return (one in self._cut_off) != (other in self._cut_off)
 
     def _running(self) -> dict[str, Child]:
@@ -173,18 +175,18 @@ class AttachedCluster(Supervisor):
         running = self._running()
         return all(
             child.peers & self._members.keys()
-            == {other for other in running if other != name and not self._are_apart(name, other)}
+            == {other for other in running if other != name and not self._are_partitioned(name, other)}
             for name, child in running.items()
         )
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             await self._changed.wait()
             self._changed.clear()
 
     async def _settle(self) -> None:
         """Wait for the connections. If no fault is left, also wait until all nodes have the writes that they missed."""
-        await self._until(self._is_connected)
+        await self._wait_until(self._is_connected)
         await self._poll(self._has_caught_up)
 
     async def _poll(self, condition: Callable[[], Awaitable[bool]]) -> None:

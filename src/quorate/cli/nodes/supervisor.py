@@ -95,7 +95,7 @@ class Supervisor:
         self._changed = asyncio.Event()
         self._stop_requests = 0
         self._group: asyncio.TaskGroup
-        self._control = Control(self._children, self._start_again, lambda text: self._say(text, "yellow"))
+        self._control = Control(self._children, self._start_again, lambda text: self._print_notice(text, "yellow"))
 
     async def run(self) -> int:
         """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
@@ -109,13 +109,15 @@ class Supervisor:
             for spec in specs:
                 await self._start(spec)
             announced = announced_waiting = False
-            while not self._stop_requests and self._living():
+            while not self._stop_requests and self._running_children():
                 await self._changed.wait()
                 self._changed.clear()
                 if not announced and self._connected():
                     announced = True
-                    self._event("ready", nodes={child.spec.name: child.listen["client"] for child in self._living()})
-                    self.announce(self._living())
+                    self._event(
+                        "ready", nodes={child.spec.name: child.listen["client"] for child in self._running_children()}
+                    )
+                    self.announce(self._running_children())
                 if not announced_waiting and self._waiting():
                     announced_waiting = True
                     self.announce_waiting(self._waiting())
@@ -129,21 +131,21 @@ class Supervisor:
                 staying.append(spec)
             else:
                 self._event("retired", name=spec.name, reason=retired.reason)
-                self._say(f"{spec.name} {retired.reason} ({retired.at}) and is not started.", "yellow")
+                self._print_notice(f"{spec.name} {retired.reason} ({retired.at}) and is not started.", "yellow")
         return staying
 
-    def _living(self) -> list[Child]:
+    def _running_children(self) -> list[Child]:
         return [child for child in self._children.values() if not child.ended.is_set()]
 
     def _connected(self) -> bool:
         """True if every running node is ready, and connected to all other running nodes."""
-        living = self._living()
+        living = self._running_children()
         names = {child.spec.name for child in living}
         return bool(living) and all(child.ready and names <= child.peers | {child.spec.name} for child in living)
 
     def _waiting(self) -> list[Child]:
         """The nodes that are waiting to join, once all others are ready; empty before that."""
-        living = self._living()
+        living = self._running_children()
         if not all(child.ready or child.waits_at for child in living):
             return []
         return [child for child in living if not child.ready]
@@ -168,7 +170,7 @@ class Supervisor:
         if self.log_format == "json":
             return ""
         colour = _COLOURS[self.specs.index(spec) % len(_COLOURS)]
-        return (click.style(f"{spec.name} │", fg=colour) if _coloured() else f"{spec.name} │") + " "
+        return (click.style(f"{spec.name} │", fg=colour) if _uses_colour() else f"{spec.name} │") + " "
 
     async def _start_again(self, name: str) -> None:
         if not self._stop_requests:
@@ -212,30 +214,32 @@ class Supervisor:
         self._event("exited", name=name, exit_code=code)
         retired = read_retirement(child.spec.data_path)
         if retired is not None:
-            self._say(f"{name} {retired.reason} and has stopped for good; its directory may be removed.", "yellow")
+            self._print_notice(
+                f"{name} {retired.reason} and has stopped for good; its directory may be removed.", "yellow"
+            )
             return
         if not child.ready and not child.waits_at:
-            self._say(f"{name} did not start ({describe_exit(code)}); see its error above.", "red")
+            self._print_notice(f"{name} did not start ({describe_exit(code)}); see its error above.", "red")
             return
         if child.killed:
-            self._say(f"{name} ended ({describe_exit(code)}), as was asked.", "yellow")
+            self._print_notice(f"{name} ended ({describe_exit(code)}), as was asked.", "yellow")
             return
-        left = ", ".join(other.spec.name for other in self._living()) or f"no {self.what}"
-        self._say(f"{name} ended ({describe_exit(code)}) and is not restarted; {left} still running.", "red")
-        self._say(f"Bring it back with: {child.spec.restart_command}", "red")
+        left = ", ".join(other.spec.name for other in self._running_children()) or f"no {self.what}"
+        self._print_notice(f"{name} ended ({describe_exit(code)}) and is not restarted; {left} still running.", "red")
+        self._print_notice(f"Bring it back with: {child.spec.restart_command}", "red")
 
     def _on_stop_signal(self) -> None:
         self._stop_requests += 1
         self._changed.set()
         if self._stop_requests == 2:
-            self._say(f"Killing the {self.what}s. Nothing that was acknowledged is lost.", "red")
+            self._print_notice(f"Killing the {self.what}s. Nothing that was acknowledged is lost.", "red")
             self._kill()
 
     def _on_hangup(self, terminal_closed: bool) -> None:
         if terminal_closed:
             self._on_stop_signal()
             return
-        for child in self._living():
+        for child in self._running_children():
             if child.ready or child.waits_at:  # Skip a node that is still starting, because SIGHUP would end it.
                 child.process.send_signal(signal.SIGHUP)
 
@@ -245,42 +249,42 @@ class Supervisor:
             left_cluster = [child for child in self._children.values() if read_retirement(child.spec.data_path)]
             if self._children and len(left_cluster) == len(self._children):
                 return OK
-            self._say(f"No {self.what} is left.", "red")
+            self._print_notice(f"No {self.what} is left.", "red")
             return ERROR
-        self._say(f"Stopping the {self.what}s; Ctrl-C again kills them.", "yellow")
-        for child in self._living():
+        self._print_notice(f"Stopping the {self.what}s; Ctrl-C again kills them.", "yellow")
+        for child in self._running_children():
             child.process.send_signal(signal.SIGTERM)
             if child.paused:
                 child.process.send_signal(signal.SIGCONT)
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
-                while self._living():
+                while self._running_children():
                     await self._changed.wait()
                     self._changed.clear()
         except TimeoutError:
-            late = ", ".join(child.spec.name for child in self._living())
-            self._say(f"{late} did not stop within {STOP_TIMEOUT_S:.0f} s and is killed.", "red")
+            late = ", ".join(child.spec.name for child in self._running_children())
+            self._print_notice(f"{late} did not stop within {STOP_TIMEOUT_S:.0f} s and is killed.", "red")
             self._kill()
         for child in self._children.values():
             await child.process.wait()
         failed = [child for child in self._children.values() if child.process.returncode]
         for child in failed:
-            self._say(f"{child.spec.name}: {describe_exit(child.process.returncode or 0)}", "red")
+            self._print_notice(f"{child.spec.name}: {describe_exit(child.process.returncode or 0)}", "red")
         if not failed:
-            self._say("Stopped cleanly.", "green")
+            self._print_notice("Stopped cleanly.", "green")
         self._event("stopped", clean=not failed)
         return OK
 
     def _kill(self) -> None:
-        for child in self._living():
+        for child in self._running_children():
             child.process.kill()
 
-    def _say(self, text: str, colour: str) -> None:
+    def _print_notice(self, text: str, colour: str) -> None:
         if self.log_format == "json":
             moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             level = "error" if colour == "red" else "info"
             text = json.dumps({"time": moment, "level": level, "logger": "quorate.cli.supervisor", "message": text})
-        elif _coloured():
+        elif _uses_colour():
             text = click.style(text, fg=colour)
         _write(STDERR, text)
 
@@ -324,7 +328,7 @@ async def _lines(stream: asyncio.StreamReader) -> Any:
         yield line
 
 
-def _coloured() -> bool:
+def _uses_colour() -> bool:
     return sys.stderr.isatty() and "NO_COLOR" not in os.environ
 
 
@@ -363,14 +367,14 @@ class Control:
         name, action = question.get("node"), question.get("action")
         result: LocalNodes | LocalRefusal = self.nodes()
         if name is not None or action is not None:
-            result = await self._act(str(name), str(action))
+            result = await self._apply_action(str(name), str(action))
         what = "refusal" if isinstance(result, LocalRefusal) else "answer"
-        tell(asker, {"id": question.get("id"), what: result})
+        send_to_child(asker, {"id": question.get("id"), what: result})
 
     def nodes(self) -> LocalNodes:
         return LocalNodes([LocalNode(name, state_of(child)) for name, child in self.children.items()])
 
-    async def _act(self, name: str, action: str) -> LocalNodes | LocalRefusal:
+    async def _apply_action(self, name: str, action: str) -> LocalNodes | LocalRefusal:
         child = self.children.get(name)
         if child is None or action not in ACTIONS:
             known = ", ".join(self.children)
@@ -399,7 +403,7 @@ class Control:
             case "start":
                 await self.start(name)
             case "cut" | "heal":
-                tell(child, {"do": action})
+                send_to_child(child, {"do": action})
                 child.cut = action == "cut"
         return self.nodes()
 
@@ -414,7 +418,7 @@ def state_of(child: Child) -> LocalState:
     return "cut" if child.cut else "running"
 
 
-def tell(child: Child, document: dict[str, Any]) -> None:
+def send_to_child(child: Child, document: dict[str, Any]) -> None:
     """Send an order or a reply to the node (`server.runtime.supervision`)."""
     stdin = child.process.stdin
     if stdin is not None and not child.ended.is_set() and not stdin.is_closing():

@@ -69,7 +69,7 @@ def has_workers(configuration: NodeConfiguration) -> bool:
     """True if the host runs several workers. Raises `StartupError` if one node is configured for such a directory."""
     known = read_host_file(Path(configuration.data)) if configuration.data else None
     if known is not None and configuration.workers == 1:
-        raise _other_number(Path(configuration.data), known.name, known.workers)
+        raise _worker_count_error(Path(configuration.data), known.name, known.workers)
     return known is not None or configuration.workers > 1
 
 
@@ -117,7 +117,7 @@ class WorkerHost:
         if known is None:
             write_host_file(self._path, self.name, self.workers)
         if founds:
-            self._found()
+            self._found_cluster()
 
     def specs(self) -> list[NodeSpec]:
         """Return a description of each worker's process for the supervisor."""
@@ -144,14 +144,14 @@ class WorkerHost:
         """Print the workers' addresses on stderr."""
         mark_served(self.directory.cluster_path)
         (line,) = host_lines([(self.name, [child.listen for child in children])])
-        self._say(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
+        self._print_notice(f"{line}  ({len(children)} of {self.workers} workers)", "ready")
 
     def announce_waiting(self, children: list[Child]) -> None:
         names = ", ".join(child.spec.name for child in children)
         command = f"{program_name()} join {shell_word(self.name)} --node {children[0].waits_at}"
-        self._say(f"{names}: to add them all to the cluster in one step, run: {command}", "waiting")
+        self._print_notice(f"{names}: to add them all to the cluster in one step, run: {command}", "waiting")
 
-    def _say(self, text: str, what: str) -> None:
+    def _print_notice(self, text: str, what: str) -> None:
         if self.configuration.log_format == "text":
             click.echo(click.style(f"{what}: ", bold=True) + text, err=True)
 
@@ -182,7 +182,7 @@ class WorkerHost:
 
     def _resume(self, known: HostFile) -> None:
         if self.workers not in (0, known.workers):
-            raise _other_number(self._path, known.name, known.workers)
+            raise _worker_count_error(self._path, known.name, known.workers)
         if self.name not in ("", known.name):
             raise StartupError(
                 f"data directory {self._path} belongs to the workers of {known.name}, not to those of {self.name}; "
@@ -199,10 +199,10 @@ class WorkerHost:
         paths = [self._path_of(index) / name for index in range(1, self.workers + 1) for name in names]
         return not any(path.exists() for path in paths)
 
-    def _found(self) -> None:
+    def _found_cluster(self) -> None:
         _, told = self._addresses_of_first()
         nodes = [
-            (worker_name(self.name, index), {kind: _shifted(told[kind], index, kind) for kind in KINDS})
+            (worker_name(self.name, index), {kind: _worker_address(told[kind], index, kind) for kind in KINDS})
             for index in range(1, self.workers + 1)
         ]
         write_cluster_file(self.directory.cluster_path, make_cluster(self.configuration, nodes))
@@ -213,7 +213,7 @@ class WorkerHost:
         taken: dict[str, str] = {}
         for index in range(1, self.workers + 1):
             for kind in KINDS:
-                address = _shifted(listen[kind], index, kind)
+                address = _worker_address(listen[kind], index, kind)
                 if address in taken:
                     raise StartupError(
                         f"{taken[address]} and {kind}_listen would both use {address}: {self.workers} workers take "
@@ -240,7 +240,7 @@ class WorkerHost:
         if self._membership(index).get("join") and not self._is_member(index):
             listen, _ = self._addresses_of_first()
             given |= {f"{kind}_listen": listen[kind] for kind in KINDS}
-        return {name: _shifted(text, index, name) for name, text in given.items() if text}
+        return {name: _worker_address(text, index, name) for name, text in given.items() if text}
 
     def _membership(self, index: int) -> dict[str, str]:
         """Return the options by which the worker `index` becomes a member, following the table at the top of this
@@ -250,7 +250,9 @@ class WorkerHost:
         if configuration.peers:
             workers = range(1, self.workers + 1)
             joins = {
-                "peers": ",".join(_shifted(peer, worker, "peers") for peer in configuration.peers for worker in workers)
+                "peers": ",".join(
+                    _worker_address(peer, worker, "peers") for peer in configuration.peers for worker in workers
+                )
             }
         given = {"cluster": configuration.cluster} if configuration.cluster else {}
         if self._is_member(index):
@@ -258,7 +260,7 @@ class WorkerHost:
             return {**kept, **given, **joins}
         if not (path / "candidate.json").exists():
             name = worker_name(self.name, index)
-            if (known_by := self._file_that_knows(name)) is not None:
+            if (known_by := self._member_cluster_file(name)) is not None:
                 # The empty strings override `join` and `peers` in the configuration file.
                 return {"cluster": str(known_by), "join": "", "peers": ""}
             if not joins and not given:
@@ -268,7 +270,7 @@ class WorkerHost:
                 )
         return {**given, **joins}
 
-    def _file_that_knows(self, name: str) -> Path | None:
+    def _member_cluster_file(self, name: str) -> Path | None:
         """Return the host's newest cluster file that lists the member `name`. Older ones may have outdated secrets."""
         paths = [self.directory.cluster_path]
         paths += [self._path_of(index) / "cluster.json" for index in range(1, self.workers + 1)]
@@ -286,7 +288,7 @@ class WorkerHost:
         return self._path / worker_name(self.name, index)
 
 
-def _shifted(address: str, index: int, what: str) -> str:
+def _worker_address(address: str, index: int, what: str) -> str:
     """Return `address` with its port raised by `index`, which is the address of that worker."""
     host, port = parse_address(address, what)
     if port + index - 1 > PORT_MAX:
@@ -304,7 +306,7 @@ def _as_option(name: str, setting: Any) -> list[str]:
     return [option, str(setting)]
 
 
-def _other_number(path: Path, name: str, workers: int) -> StartupError:
+def _worker_count_error(path: Path, name: str, workers: int) -> StartupError:
     return StartupError(
         f"{path} holds the {workers} workers of {name}, and their number cannot be changed in place: leave --workers "
         "out to resume them. To have another number, start a host of another name with an empty --data, and let it "

@@ -39,7 +39,7 @@ def addresses_text(addresses: Sequence[str]) -> str:
     return ", ".join(addresses)
 
 
-def shortened(document: Any) -> tuple[Any, list[str]]:
+def strip_common_domain(document: Any) -> tuple[Any, list[str]]:
     """Return `document` with the common domain removed from its names, hosts and addresses, and the removed domains."""
     found: dict[str, set[str]] = {field: set() for field in _FIELDS}
     for field, text in _texts(document):
@@ -48,7 +48,7 @@ def shortened(document: Any) -> tuple[Any, list[str]]:
     if not ends:
         return document, []
     pattern = re.compile(rf"(?<=[\w-])(?:{'|'.join(map(re.escape, ends))})(?![\w-])")
-    return _without(document, pattern), ends
+    return _strip_pattern(document, pattern), ends
 
 
 def common_end(names: Iterable[str]) -> str:
@@ -75,13 +75,13 @@ def _texts(document: Any) -> Iterator[tuple[str, str]]:
                 yield field, document[field]
 
 
-def _without(document: Any, pattern: re.Pattern[str]) -> Any:
+def _strip_pattern(document: Any, pattern: re.Pattern[str]) -> Any:
     if isinstance(document, str):
         parts = document.split("`")
         parts[::2] = [pattern.sub("", part) for part in parts[::2]]
         return "`".join(parts)
     if isinstance(document, list):
-        return [_without(each, pattern) for each in document]
+        return [_strip_pattern(each, pattern) for each in document]
     if isinstance(document, dict):
-        return {_without(name, pattern): _without(value, pattern) for name, value in document.items()}
+        return {_strip_pattern(name, pattern): _strip_pattern(value, pattern) for name, value in document.items()}
     return document

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from quorate.base.plain_text import printable, printable_line
-from quorate.cli.output.hosts import shortened
+from quorate.cli.output.hosts import strip_common_domain
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -35,7 +35,7 @@ def show_document(document: Any, as_json: bool, as_text: Callable[[Any], None]) 
         click.echo(json.dumps(document, indent=1))
         return
     if screen_width() is not None:
-        document, ends = shortened(document)
+        document, ends = strip_common_domain(document)
         if ends:
             show_line(f"Names are shown without {' and '.join(ends)}")
     as_text(printable_document(document))

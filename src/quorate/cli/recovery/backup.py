@@ -34,7 +34,7 @@ from quorate.cli.output.tables import progress_bar, show_document, show_table, s
 from quorate.interface.backups.backups import ID_FORMAT, KEEP_MAX
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.metadata.plans.region_changes import buckets_elsewhere
-from quorate.server.backups.in_s3 import S3Archive, drop_spare_parts
+from quorate.server.backups.in_s3 import S3Archive, drop_redundant_parts
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify
 
@@ -294,11 +294,11 @@ def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
     if isinstance(folder, Path) and not folder.exists():
         raise NotFound(f"there is no folder {folder} on this machine. Nodes write their backups to their own disks")
     archive = Folder(folder) if isinstance(folder, Path) else S3Archive(folder)
-    documents = [_document(_listed(archive, backup_id)) for backup_id in archive.ids()]
+    documents = [_document(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
     show_document(documents, as_json, _print_list)
 
 
-def _listed(archive: Archive, backup_id: str) -> Backup:
+def _read_for_list(archive: Archive, backup_id: str) -> Backup:
     """Read a backup for the list. One of a newer version is shown without parts, so that it does not hide the
     others."""
     try:
@@ -344,7 +344,7 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all:
     backup = chosen_backup(archive, backup_id)
     with temporary_folder() as folder:
         if not needs_all:
-            drop_spare_parts(backup, shutil.disk_usage(folder).free)
+            drop_redundant_parts(backup, shutil.disk_usage(folder).free)
         with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
             archive.download(backup, folder, on_bytes)
         _verify(backup)
@@ -405,18 +405,18 @@ def _print_verified(document: dict[str, Any]) -> None:
 def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied: threading.Event) -> Iterator[set[str]]:
     """Pause transactions until `copied` is set. Yield the members that did not answer, which must not write a part."""
     with ThreadPoolExecutor(len(members)) as pool:
-        answers = list(pool.map(partial(_tell, "DRAIN", cluster), members))
+        answers = list(pool.map(partial(_send_pause_stage, "DRAIN", cluster), members))
         if not any(answer and answer["needed"] for answer in answers):
             yield set()
             return
         drained = [member for member, answer in zip(members, answers, strict=True) if answer is not None]
-        answers = list(pool.map(partial(_tell, "FREEZE", cluster), drained))
+        answers = list(pool.map(partial(_send_pause_stage, "FREEZE", cluster), drained))
         frozen = {member["name"] for member, answer in zip(drained, answers, strict=True) if answer is not None}
 
         def keep_paused(member: dict[str, Any]) -> None:
             while not copied.wait(_RENEW_INTERVAL_S):
-                _tell("RENEW", cluster, member)
-            _tell("END", cluster, member)
+                _send_pause_stage("RENEW", cluster, member)
+            _send_pause_stage("END", cluster, member)
 
         for member in drained:
             pool.submit(keep_paused, member)
@@ -426,7 +426,7 @@ def transactions_paused(members: list[dict[str, Any]], cluster: Cluster, copied:
             copied.set()
 
 
-def _tell(stage: str, cluster: Cluster, member: dict[str, Any]) -> dict[str, Any] | None:
+def _send_pause_stage(stage: str, cluster: Cluster, member: dict[str, Any]) -> dict[str, Any] | None:
     """Send one `stage` of the pause to `member`. Return its reply, or None if it did not answer."""
     try:
         with cluster.at(member).link(_REPLY_TIMEOUT_S) as link:

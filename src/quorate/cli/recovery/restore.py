@@ -32,10 +32,10 @@ from quorate.base.limits import (
 )
 from quorate.base.plain_text import printable
 from quorate.cli.common.options import bucket_bytes
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
-from quorate.cli.data.bucket_epochs import replacing
+from quorate.cli.data.bucket_epochs import staged_replacement
 from quorate.cli.exit_codes import NotFound
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.s3 import PathOrS3
@@ -277,7 +277,7 @@ class _Restore:
 
     def _replace(self) -> _Loader:
         """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
-        with replacing(self.target, self.cluster) as staged:
+        with staged_replacement(self.target, self.cluster) as staged:
             loader = self._load(staged)
             loader.check_sizes("so nothing was replaced")
             renew_streams(loader.tables, self.cluster, staged)
@@ -323,7 +323,7 @@ class _Loader:
         self.too_large = 0
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
-        self._patience = Patience()
+        self._retry_window = RetryWindow()
         self._began = time.monotonic()
         self._partition = 0
 
@@ -353,14 +353,14 @@ class _Loader:
                 for commands, count, must_be_whole in batches:
                     for command, bucket in commands:
                         send = partial(access.calls.execute, command, bucket, REQUEST_TIMEOUT_MAX_MS)
-                        outcomes = json.loads(await self._patience.call(send))
+                        outcomes = json.loads(await self._retry_window.call(send))
                         self.outcomes.update(outcomes)
                         self.displaced += outcomes.get("written_since", 0) if must_be_whole else 0
                     self.count += count
                     rate = self.count / max(0.001, time.monotonic() - self._began)
                     show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
 
-            async with ClusterAccess(*cluster, self._patience.attempt_ms) as access:
+            async with ClusterAccess(*cluster, self._retry_window.attempt_ms) as access:
                 await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:

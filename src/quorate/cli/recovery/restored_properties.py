@@ -29,7 +29,7 @@ from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserC
 from quorate.values.indexes.declarations import IndexTable
 
 _QUORUM: Final = ("n", "r", "w")
-_OTHERS: Final = ("conflicts", "ttl", "durability", "strict")
+_OTHER_PROPERTIES: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
 """Properties that are not restored, because the target cluster may have other regions."""
 _PLACEMENT: Final = ("placement",)
@@ -66,7 +66,7 @@ def restore_properties(
         present[""] = defaults
     unset = {bucket: one for bucket, one in wanted.items() if bucket.decode(errors="replace") not in present}
     in_use = {bucket: one for bucket, one in unset.items() if _affects_keys(one, defaults) and keeps_keys(bucket)}
-    later = _put_off(in_use, defaults) if replaces else {}
+    later = _defer_properties(in_use, defaults) if replaces else {}
     for bucket, settings in wanted.items():
         name = bucket.decode(errors="replace")
         if name in present:
@@ -78,7 +78,9 @@ def restore_properties(
     return later
 
 
-def _put_off(in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]) -> dict[bytes, BucketSettings]:
+def _defer_properties(
+    in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]
+) -> dict[bytes, BucketSettings]:
     """Return the `ttl` settings that must wait for the swap, because they would expire clients' writes earlier.
 
     Raises `CallerError` for a change of `conflicts` that would drop siblings, or break the isolation of transactions.
@@ -122,7 +124,7 @@ def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
 def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
     """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
-    names = [name for name in _OTHERS if getattr(had, name) != defaults[name]]
+    names = [name for name in _OTHER_PROPERTIES if getattr(had, name) != defaults[name]]
     # With `conflicts=none`, `strict` is implied and cannot be set.
     if had.serialised or defaults["conflicts"] == "none":
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
@@ -148,7 +150,7 @@ def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings
 def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
     command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
     title = _title(bucket.decode(errors="replace"))
-    for names in (_OTHERS, _QUORUM, _REGIONS, _PLACEMENT):
+    for names in (_OTHER_PROPERTIES, _QUORUM, _REGIONS, _PLACEMENT):
         texts = _texts(asdict(settings), names)
         if not texts:
             continue
@@ -166,7 +168,9 @@ def _title(name: str) -> str:
     return f"bucket {name}" if name else "the defaults"
 
 
-def _texts(values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHERS + _REGIONS + _PLACEMENT) -> list[str]:
+def _texts(
+    values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHER_PROPERTIES + _REGIONS + _PLACEMENT
+) -> list[str]:
     return property_texts({name: values[name] for name in names})
 
 

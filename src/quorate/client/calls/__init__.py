@@ -38,7 +38,7 @@ class Calls(Protocol):
     async def close(self) -> None: ...
 
 
-def patiently(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[Reply]:
+def execute_cluster_wide(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[Reply]:
     """Run a command that may involve all nodes, with a longer time limit."""
     # A change gets twice as long: an attempt has half of the call's time, and an unanswered one cannot be sent again.
     least_ms = _CLUSTER_TIMEOUT_MIN_MS * (2 if command.safety is Safety.ONCE else 1)
@@ -47,7 +47,7 @@ def patiently(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[
 
 async def document(calls: Calls, command: Command) -> dict[str, Any]:
     """Run a command whose reply is a JSON object. Raises `PeerError` if it is none."""
-    reply = await patiently(calls, command)
+    reply = await execute_cluster_wide(calls, command)
     try:
         return msgspec.json.decode(reply, type=dict[str, Any])
     except msgspec.DecodeError as error:

@@ -32,7 +32,7 @@ from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
 from quorate.client.wire import commands
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, told_late
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, Safety, refused_as_late
 
 
 class Session:
@@ -51,7 +51,7 @@ class Session:
         self._attention = asyncio.Event()
         self._timetable = Timetable(now_ms())
         self._housekeeper: asyncio.Task[None] | None = None
-        self._deserted: dict[int, StreamNode] = {}
+        self._cancelled_write_nodes: dict[int, StreamNode] = {}
         """For each slot, the node that still has a write whose caller was cancelled.
 
         The slot's next write goes to the same node, so that it cannot overtake the cancelled one.
@@ -60,7 +60,7 @@ class Session:
     def wake_housekeeping(self) -> None:
         self._attention.set()
         if self._housekeeper is None or self._housekeeper.done():
-            self._housekeeper = self.traffic.loop.create_task(self._keep_house())
+            self._housekeeper = self.traffic.loop.create_task(self._run_housekeeping())
 
     def close(self) -> asyncio.Task[None] | None:
         """Close all connections, and return the cancelled housekeeping task. Call this in the session's own event
@@ -69,7 +69,7 @@ class Session:
         housekeeper, self._housekeeper = self._housekeeper, None
         if housekeeper is not None:
             housekeeper.cancel()
-        for node in self.router.everyone():
+        for node in self.router.all_nodes():
             if node.opening is not None:
                 node.opening.cancel()
         for connection in list(self.traffic.connections):
@@ -89,7 +89,7 @@ class Session:
         started_ms = monotonic() * 1000.0
         node = self._first_choice(command, bucket)
         if node is None:
-            return await self._pursue(None, command, bucket, None, 0.0, total_ms, started_ms)
+            return await self._run_with_retries(None, command, bucket, None, 0.0, total_ms, started_ms)
         if not (node.connections or waited):
             # Queue the call: connecting takes several loop iterations, and this one may start many more calls.
             await self._wait_in_queue(command, bucket, total_ms)
@@ -108,18 +108,18 @@ class Session:
                 reply = await answer
             except asyncio.CancelledError:
                 if command.safety is not Safety.READ:
-                    self._deserted[command.slot] = node
+                    self._cancelled_write_nodes[command.slot] = node
                 raise
         if reply.__class__ is command.expects:
             if node.failures:
-                node.worked()
+                node.on_success()
             return reply
-        return await self._pursue(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
+        return await self._run_with_retries(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
 
     def _first_choice(self, command: Command, bucket: bytes) -> StreamNode | None:
         node = self.router.choose(bucket, command)
-        if self._deserted and command.safety is not Safety.READ:
-            before = self._deserted.pop(command.slot, None)
+        if self._cancelled_write_nodes and command.safety is not Safety.READ:
+            before = self._cancelled_write_nodes.pop(command.slot, None)
             if before is not None and not (before.suspected or before.silent_ms or before.retired):
                 return before
         return node
@@ -133,9 +133,9 @@ class Session:
         command.waited_ms += now - joined_ms
         if reason or self.closed:
             operation = Operation(self.router, self._budget, command, bucket, total_ms, now)
-            raise operation.abandoned(reason or CLOSED)
+            raise operation.abandonment_error(reason or CLOSED)
 
-    async def _pursue(
+    async def _run_with_retries(
         self,
         node: StreamNode | None,
         command: Command,
@@ -154,12 +154,12 @@ class Session:
                 operation.succeeded(node)
                 return reply
             else:
-                if told_late(reply):
+                if refused_as_late(reply):
                     node.renew()
                 operation.failed(node, reply, attempt_ms, now_ms())
                 self.wake_housekeeping()
             if self.closed:
-                raise operation.abandoned(CLOSED)
+                raise operation.abandonment_error(CLOSED)
             now = now_ms()
             node, attempt_ms = operation.next(now)
             if node is not None:
@@ -243,7 +243,7 @@ class Session:
         """Return the extra time that a node gets for a first login, because checking a password is slow."""
         return LOGIN_PATIENCE_MS if self._password is not None and self.router.cluster_id is None else 0.0
 
-    async def _keep_house(self) -> None:
+    async def _run_housekeeping(self) -> None:
         """Poll for newer rings, probe suspected nodes and decay latency estimates, until the client is closed."""
         while True:
             with contextlib.suppress(TimeoutError):
@@ -263,7 +263,7 @@ class Session:
     async def _probe(self, node: StreamNode) -> None:
         command = commands.ping_command()
         if command.accepts(await self._ask(node, command, node.probe_ms())):
-            node.probed()
+            node.on_probe_reply()
 
     async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
         """Make one attempt with its own timer. The housekeeping task needs that, as it enforces other calls' time
@@ -394,7 +394,7 @@ class AsyncCalls:
 
     def apart(self) -> AsyncCalls:
         other = AsyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
-        other._session.router = self._session.router.renewed()
+        other._session.router = self._session.router.unconnected_copy()
         return other
 
     async def sleep(self, seconds: float) -> None:
@@ -415,7 +415,7 @@ class AsyncCalls:
         loop = asyncio.get_running_loop()
         before, session = self._session, self._sessions.get(loop)
         if session is None or session.traffic.inherited:
-            session = Session(self._seeds, self._password, before.router.renewed(), self._tls)
+            session = Session(self._seeds, self._password, before.router.unconnected_copy(), self._tls)
             session.closed = before.closed
             if not session.closed:
                 session.wake_housekeeping()

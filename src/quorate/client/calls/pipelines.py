@@ -13,7 +13,7 @@ from quorate.base.errors import QuorateError
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import Connection, SocketNode, now_ms
 from quorate.client.policy.retries import Operation
-from quorate.client.wire.protocol import AttemptFailure, Command, Reply, told_late
+from quorate.client.wire.protocol import AttemptFailure, Command, Reply, refused_as_late
 
 
 class Call:
@@ -102,6 +102,6 @@ def _collect(node: SocketNode, connection: Connection, calls: list[Call], sent_m
         spent_ms = node.heard_ms - sent_ms
     for call, reply in zip(calls, replies, strict=True):
         call.command.waited_ms += spent_ms
-        if told_late(reply):
+        if refused_as_late(reply):
             connection.reusable = False
         call.answered(node, reply)

@@ -66,13 +66,13 @@ class Session:
             self._attention.put(None)
         if self._housekeeper is None or not self._housekeeper.is_alive():
             self._housekeeper = threading.Thread(
-                target=_keep_house, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
+                target=_run_housekeeping, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
             )
             # No thread can start while the interpreter shuts down, and calls work without housekeeping.
             with contextlib.suppress(RuntimeError):
                 self._housekeeper.start()
 
-    def keep_house(self) -> float:
+    def do_housekeeping(self) -> float:
         """Do the housekeeping that is due, such as polls and probes. Return the seconds until more may be due."""
         now = now_ms()
         self.router.fade(now)
@@ -80,7 +80,7 @@ class Session:
         for node in self.router.due_probes(now):
             command = commands.ping_command()
             if command.accepts(self._ask(node, command, node.probe_ms())):
-                node.probed()
+                node.on_probe_reply()
             self._poll(now_ms())
         self._poll(now)
         return self._timetable.wait_ms(self.router, now_ms()) / 1000
@@ -108,7 +108,7 @@ class Session:
                 patience_ms = pauses.patience_ms(now_ms(), len(self._seeds))
                 ask = partial(self._ask, timeout_ms=patience_ms)
                 if len(self._seeds) > 1:
-                    ask = partial(self._ask_beside, asked, patience_ms)
+                    ask = partial(self._ask_in_thread, asked, patience_ms)
                 try:
                     self._ask_for_ring(ask, seeds)
                     self._find_region()
@@ -141,7 +141,7 @@ class Session:
                 node.suspect(began_ms)
         self.router.settle()
 
-    def _ask_beside(
+    def _ask_in_thread(
         self, asked: dict[SocketNode, SimpleQueue[Reply]], patience_ms: float, node: SocketNode, command: Command
     ) -> Reply:
         """Send a request on another thread, which continues after a timeout. The next request to `node` takes its
@@ -179,12 +179,12 @@ class Session:
     def close(self) -> None:
         self.closed = True
         self._attention.put(None)
-        for node in self.router.everyone():
+        for node in self.router.all_nodes():
             node.close()
 
     def disown(self) -> None:
         """Close the sockets that this forked child has inherited, without disturbing the parent's connections."""
-        for node in self.router.everyone():
+        for node in self.router.all_nodes():
             node.disown()
 
 
@@ -225,7 +225,7 @@ class SyncCalls:
 
     def apart(self) -> SyncCalls:
         other = SyncCalls(self._seeds, self._password, self.timeout_ms, self._tls)
-        other._session.router = self._session.router.renewed()
+        other._session.router = self._session.router.unconnected_copy()
         return other
 
     async def sleep(self, seconds: float) -> None:
@@ -257,7 +257,7 @@ class SyncCalls:
                 operation.failed(node, reply, limit_ms, now_ms())
                 session.wake_housekeeping()
             if session.closed:
-                raise operation.abandoned("the client was closed")
+                raise operation.abandonment_error("the client was closed")
             now = now_ms()
 
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
@@ -277,7 +277,9 @@ class SyncCalls:
             if not (left := [call for call in left if not call.ended]):
                 break
             await self.sleep(max(0.0, min(call.due_ms for call in left) - now_ms()) / 1000)
-        return [call.outcome if call.ended else call.operation.abandoned("the client was closed") for call in calls]
+        return [
+            call.outcome if call.ended else call.operation.abandonment_error("the client was closed") for call in calls
+        ]
 
     def _own_session(self) -> Session:
         """Return this process's session. In a forked child, create a new one first."""
@@ -285,7 +287,7 @@ class SyncCalls:
         if session.process != getpid():
             inherited = session
             commands.renew_operation_ids()
-            session = Session(self._seeds, self._password, inherited.router.renewed(), self._tls)
+            session = Session(self._seeds, self._password, inherited.router.unconnected_copy(), self._tls)
             session.closed = inherited.closed
             if not session.closed:
                 session.wake_housekeeping()
@@ -294,7 +296,7 @@ class SyncCalls:
         return session
 
 
-def _keep_house(session: weakref.ref[Session], attention: SimpleQueue[None]) -> None:
+def _run_housekeeping(session: weakref.ref[Session], attention: SimpleQueue[None]) -> None:
     wait_s = 0.0
     while True:
         with contextlib.suppress(Empty):
@@ -302,5 +304,5 @@ def _keep_house(session: weakref.ref[Session], attention: SimpleQueue[None]) -> 
         there = session()
         if there is None or there.closed:
             return
-        wait_s = there.keep_house()
+        wait_s = there.do_housekeeping()
         del there

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext  # `ssl` is slow to import, and few programs need it.
 
 _ID_BYTES_SHOWN: Final = 64
-_TOLD_AT_FIRST: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
+_IMMEDIATE_FAILURES: Final = (FailureKind.REFUSED, FailureKind.MALFORMED, FailureKind.OVERLOADED)
 
 
 class Handshake(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class Handshake(msgspec.Struct, frozen=True):
     def _refused(self, failure: AttemptFailure) -> AttemptFailure:
         if failure.kind is FailureKind.DENIED:
             return failure
-        if self.cluster_id is None and failure.kind in _TOLD_AT_FIRST:
+        if self.cluster_id is None and failure.kind in _IMMEDIATE_FAILURES:
             return failure
         if failure.kind is FailureKind.OVERLOADED:
             return _not_sent(f"{failure.message}; retry in {failure.retry_after_ms} ms")

@@ -36,7 +36,7 @@ from quorate.client.connections.dns import Address, look_up, numeric, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, told_late
+from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, refused_as_late
 
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket
@@ -78,7 +78,7 @@ class Connection:
         self._reader = hiredis.Reader()
         self._poll = _new_poll()
         self._poll.register(connected, select.POLLIN | select.POLLERR | select.POLLHUP)
-        self._decrypted = getattr(connected, "pending", None)
+        self._decrypted_byte_count = getattr(connected, "pending", None)
         """With TLS, a function that returns the number of decrypted bytes in the buffer, which `poll` does not see."""
 
     def usable(self) -> bool:
@@ -86,7 +86,7 @@ class Connection:
 
         This check before each use keeps a node's restart from turning the next write's outcome into an unknown one.
         """
-        return not self._poll.poll(0) and (self._decrypted is None or not self._decrypted())
+        return not self._poll.poll(0) and (self._decrypted_byte_count is None or not self._decrypted_byte_count())
 
     def exchange(self, payload: bytes, timeout_ms: float) -> Reply:
         """Send a command and receive its reply. After an `AttemptFailure` the connection must be closed."""
@@ -167,10 +167,10 @@ class SocketNode(Node):
         connection."""
         self._sockets: WeakSet[socket.socket] = WeakSet()
         """All open sockets to this node, whether idle or in use."""
-        self._unfinished: SimpleQueue[SSLSocket] = queue.SimpleQueue()
+        self._unfinished_handshakes: SimpleQueue[SSLSocket] = queue.SimpleQueue()
         """Sockets whose TLS handshake timed out, and which the next call continues."""
         self._closed = False
-        self._way_ms = 0.0
+        self._network_round_trip_ms = 0.0
         """The network's round-trip time, measured by the TCP connect, which does not depend on the node's load."""
         self.heard_ms = 0.0
         """When the last reply from this node arrived, in monotonic milliseconds."""
@@ -197,7 +197,7 @@ class SocketNode(Node):
         except BaseException:
             self._drop(connection.socket)
             raise
-        if isinstance(reply, AttemptFailure) or told_late(reply):
+        if isinstance(reply, AttemptFailure) or refused_as_late(reply):
             self._drop(connection.socket)
         else:
             self.heard_ms = now_ms()
@@ -254,8 +254,8 @@ class SocketNode(Node):
             connection = self._idle.get()
             if connection is not None:
                 self._drop(connection.socket)
-        while not self._unfinished.empty():
-            self._drop(self._unfinished.get())
+        while not self._unfinished_handshakes.empty():
+            self._drop(self._unfinished_handshakes.get())
 
     def disown(self) -> None:
         """Close the sockets that a forked child has inherited. The parent's copies keep the connections open."""
@@ -287,7 +287,7 @@ class SocketNode(Node):
             try:
                 connection = self._idle.get_nowait()
             except Empty:
-                if len(self._sockets) < SOCKETS_PER_NODE_MAX or not self._unfinished.empty():
+                if len(self._sockets) < SOCKETS_PER_NODE_MAX or not self._unfinished_handshakes.empty():
                     return None
                 connection = self._idle.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
             if connection is not None:
@@ -342,7 +342,7 @@ class SocketNode(Node):
             if objection is not None:
                 return objection
             took_ms = min(took_ms, now_ms() - now)
-            if took_ms < self._way_ms + NODE_SILENT_AFTER_MS:
+            if took_ms < self._network_round_trip_ms + NODE_SILENT_AFTER_MS:
                 break
         # Measure the distance only without a password, because checking one takes longer than a round trip.
         if handshake.password is None:
@@ -358,7 +358,7 @@ class SocketNode(Node):
         encrypted: SSLSocket
         while True:
             try:
-                begun = self._unfinished.get_nowait()
+                begun = self._unfinished_handshakes.get_nowait()
             except Empty:
                 begun = None
             if begun is None:
@@ -372,7 +372,7 @@ class SocketNode(Node):
                 encrypted.do_handshake()
                 return encrypted
             except TimeoutError:
-                self._unfinished.put(encrypted)
+                self._unfinished_handshakes.put(encrypted)
                 self._idle.put(None)
                 raise
             except BaseException as error:
@@ -398,8 +398,8 @@ class SocketNode(Node):
                 began_ms = now_ms()
                 connecting.settimeout(max(1.0, share_ms(deadline_ms - began_ms, len(addresses) - number)) / 1000)
                 connecting.connect(address)
-                self._way_ms = now_ms() - began_ms
-                self.farther(self._way_ms, len(self._sockets) == 1)
+                self._network_round_trip_ms = now_ms() - began_ms
+                self.farther(self._network_round_trip_ms, len(self._sockets) == 1)
                 connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 return connecting
             except BaseException as error:

@@ -61,7 +61,7 @@ class Waiting:
         self.patience_ms = patience_ms
         self.until_ms = until_ms
 
-    def gives_up_ms(self, moved_ms: float) -> float:
+    def timeout_at_ms(self, moved_ms: float) -> float:
         """Return the time at which this call times out, if the queue last moved at `moved_ms`."""
         return min(self.until_ms, max(self.since_ms, moved_ms) + self.patience_ms)
 
@@ -71,15 +71,15 @@ class CallQueue:
 
     A program may start ten thousand calls at once, and their waiting time then reveals nothing about the cluster. So a
     call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved for its whole
-    time limit, or after `CALL_WAITING_MAX_MS`. The queue has no timers: the sweep calls `give_up`.
+    time limit, or after `CALL_WAITING_MAX_MS`. The queue has no timers: the sweep calls `fail_overdue`.
     """
 
     def __init__(self) -> None:
         self.calls: deque[Waiting] = deque()
         self.moved_ms = 0.0
         """When the queue last moved: a call was admitted, or the event loop was too busy to admit one."""
-        self._look_at_ms = inf
-        """No queued call times out before this time, so `give_up` can skip its search until then."""
+        self._earliest_timeout_ms = inf
+        """No queued call times out before this time, so `fail_overdue` can skip its search until then."""
 
     def join(self, admission: asyncio.Future[str], now_ms: float, patience_ms: float, retry: bool) -> None:
         """Add a call at the end of the queue, or at the front if it is a `retry`, which waits at most `patience_ms`."""
@@ -91,9 +91,9 @@ class CallQueue:
             self.calls.appendleft(waiting)
         else:
             self.calls.append(waiting)
-        self._look_at_ms = min(self._look_at_ms, waiting.gives_up_ms(self.moved_ms))
+        self._earliest_timeout_ms = min(self._earliest_timeout_ms, waiting.timeout_at_ms(self.moved_ms))
 
-    def let_in(self, room: int, now_ms: float) -> None:
+    def admit_waiting(self, room: int, now_ms: float) -> None:
         while room > 0 and self.calls:
             admission = self.calls.popleft().admission
             if not admission.done():
@@ -101,19 +101,19 @@ class CallQueue:
                 self.moved_ms = now_ms
                 room -= 1
 
-    def give_up(self, now_ms: float) -> None:
+    def fail_overdue(self, now_ms: float) -> None:
         """Fail the calls that have waited too long."""
-        if now_ms < self._look_at_ms:
+        if now_ms < self._earliest_timeout_ms:
             return
         left: deque[Waiting] = deque()
-        self._look_at_ms = inf
+        self._earliest_timeout_ms = inf
         for waiting in self.calls:
-            gives_up_ms = waiting.gives_up_ms(self.moved_ms)
+            gives_up_ms = waiting.timeout_at_ms(self.moved_ms)
             if waiting.admission.done():
                 continue  # The caller has cancelled this call.
             if gives_up_ms > now_ms:
                 left.append(waiting)
-                self._look_at_ms = min(self._look_at_ms, gives_up_ms)
+                self._earliest_timeout_ms = min(self._earliest_timeout_ms, gives_up_ms)
             else:
                 waited_ms = now_ms - waiting.since_ms
                 waiting.admission.set_result(f"the client had too many calls in flight for {waited_ms:.0f} ms")
@@ -143,7 +143,7 @@ class Traffic:
         """Calls that wait for room among those in flight."""
         self.sweep_planned = False
         self._planned_ms = 0.0
-        self._excused = False
+        self._sweep_was_delayed = False
         """True if the last sweep was delayed by a busy event loop, and so has timed out no request."""
         self.plain = isinstance(self.loop, asyncio.BaseEventLoop)
         """True for asyncio's own event loops, which need `check_run`. uvloop does not."""
@@ -189,7 +189,7 @@ class Traffic:
     def admit(self) -> None:
         """Admit queued calls while there is room. If one of them sends nothing, the next sweep fills its place."""
         if self.queue.calls:
-            self.queue.let_in(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
+            self.queue.admit_waiting(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
 
     def check_run(self) -> None:
         """Close the connections that had requests in flight when the event loop was stopped and run again.
@@ -237,15 +237,15 @@ class Traffic:
         if late:
             self.queue.moved_ms = now
         # After a long loop iteration, replies may have arrived but still be unread, so no call times out yet.
-        self._excused = late and not self._excused
+        self._sweep_was_delayed = late and not self._sweep_was_delayed
         for connection in list(self.connections):
             connection.flush()
-            if not self._excused:
+            if not self._sweep_was_delayed:
                 connection.expire(now)
                 connection.note_silence(now)
         self.admit()
-        if not self._excused:
-            self.queue.give_up(now)
+        if not self._sweep_was_delayed:
+            self.queue.fail_overdue(now)
         if self.in_flight or self.queue.calls:
             self.watch()
 
@@ -254,13 +254,13 @@ _traffics: Final[dict[Traffic, None]] = {}
 """All `Traffic` objects of this process, so that a forked child can abandon their sockets."""
 
 
-def _forked() -> None:
+def _on_fork() -> None:
     for traffic in list(_traffics):
         traffic.inherited = True
         traffic.abandon()
 
 
-os.register_at_fork(after_in_child=_forked)
+os.register_at_fork(after_in_child=_on_fork)
 
 
 class StreamNode(Node):
@@ -357,7 +357,7 @@ class Connection:
             self._out.append(payload)
             return future
         except BaseException:
-            self._interrupted()
+            self._on_interrupt()
             raise
 
     def held_up(self, now: float) -> bool:
@@ -368,15 +368,15 @@ class Connection:
         """Write all queued requests to the socket."""
         try:
             if self._out and now_ms() - self._out_since_ms > LONG_ITERATION_MS:
-                self._date_anew()
+                self._restart_time_limits()
             out, self._out = self._out, []
             if self._transport is not None and out:
                 self._transport.write(b"".join(out) if len(out) > 1 else out[0])
         except BaseException:
-            self._interrupted()
+            self._on_interrupt()
             raise
 
-    def _date_anew(self) -> None:
+    def _restart_time_limits(self) -> None:
         """Restart the time limits of the queued requests, because a busy event loop has delayed their sending."""
         now, pending = now_ms(), self.pending
         for index in range(len(pending) - len(self._out), len(pending)):
@@ -414,10 +414,10 @@ class Connection:
             self._count_answered(answered)
             self.abort(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")
         except BaseException:
-            self._interrupted()
+            self._on_interrupt()
             raise
 
-    def _interrupted(self) -> None:
+    def _on_interrupt(self) -> None:
         """A signal handler raised during this step: close the connection, and recount the requests in flight."""
         self.abort(FailureKind.LOST, "a signal handler interrupted the client")
         self.node.in_flight = 0

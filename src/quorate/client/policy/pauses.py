@@ -18,7 +18,7 @@ from quorate.base.limits import (
 
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
 """After a conflict, an update starts again only within this share of its time limit, so that its write can finish."""
-CONTENTION_PATIENCE_MS: Final = 60_000
+CONTENTION_TIMEOUT_MS: Final = 60_000
 """How long an update or a transaction without a time limit of its own goes on while other clients change its keys."""
 CONTENDED_REQUEST_MS: Final = 10_000
 """The time limit of each request of such a call. Retrying a request that waits for a busy key would only add load."""
@@ -67,7 +67,7 @@ def contention_pauses(deadline_ms: float) -> Pauses:
     return Pauses(deadline_ms, CONTENTION_DELAY_MIN_MS, CONTENTION_DELAY_MAX_MS)
 
 
-class _Crowding:
+class _ContentionEstimate:
     """Scales pauses to the time that attempts take, which grows with the number of competitors."""
 
     def __init__(self, now_ms: float) -> None:
@@ -90,29 +90,29 @@ class UpdateTime:
         self.renews = renews
         self._total_ms = total_ms
         self._began_ms = now_ms
-        self._renews_until_ms = now_ms + CONTENTION_PATIENCE_MS if renews else now_ms
+        self._renews_until_ms = now_ms + CONTENTION_TIMEOUT_MS if renews else now_ms
         self._pauses = contention_pauses(now_ms + total_ms * UPDATE_ATTEMPTS_SHARE)
-        self._crowding = _Crowding(now_ms)
-        self._crowded = False
+        self._contention = _ContentionEstimate(now_ms)
+        self._is_contended = False
         self._context: str | None = None
         """The key's context at the last conflict, or None if there has been no conflict."""
 
     @contextmanager
     def on_key(self, name: bytes) -> Iterator[None]:
         """Track, while the update runs, whether another update in this process uses the same key."""
-        first = _updating.setdefault(name, self)
+        first = _running_updates.setdefault(name, self)
         if first is not self:
-            self._crowded = first._crowded = True
+            self._is_contended = first._is_contended = True
         try:
             yield
         finally:
-            if _updating.get(name) is self:
-                del _updating[name]
+            if _running_updates.get(name) is self:
+                del _running_updates[name]
 
-    def blames_crowd(self, now_ms: float) -> bool:
+    def failed_from_contention(self, now_ms: float) -> bool:
         """After a timeout, return True and grant more time if competing updates may be the cause. This happens only
         once."""
-        if not self._crowded or self._context is not None or now_ms >= self._renews_until_ms:
+        if not self._is_contended or self._context is not None or now_ms >= self._renews_until_ms:
             return False
         self._context = ""
         return True
@@ -122,7 +122,7 @@ class UpdateTime:
             return max(self._total_ms, CONTENDED_REQUEST_MS)
         return min(self._total_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._total_ms - now_ms))
 
-    def waited(self, waited_ms: float) -> None:
+    def extend_deadline(self, waited_ms: float) -> None:
         """Extend the deadline by `waited_ms`, the time that a request has spent in the client's own queue."""
         self._began_ms += waited_ms
 
@@ -136,10 +136,10 @@ class UpdateTime:
             return self._pauses.next_ms(now_ms)
         self._context, self._began_ms = context, now_ms
         self._pauses.deadline_ms = now_ms + self._total_ms * UPDATE_ATTEMPTS_SHARE
-        return self._crowding.pause_ms(now_ms, self._pauses.next_ms(now_ms) or CONTENTION_DELAY_MIN_MS)
+        return self._contention.pause_ms(now_ms, self._pauses.next_ms(now_ms) or CONTENTION_DELAY_MIN_MS)
 
 
-_updating: Final[dict[bytes, UpdateTime]] = {}
+_running_updates: Final[dict[bytes, UpdateTime]] = {}
 """One running update of this process for each key. It only affects time limits, so it needs no lock."""
 
 
@@ -148,9 +148,9 @@ class TransactionTime:
 
     def __init__(self, now_ms: float, timeout_ms: float | None) -> None:
         self._ends_ms = None if timeout_ms is None else now_ms + timeout_ms
-        runs_ms = CONTENTION_PATIENCE_MS if timeout_ms is None else timeout_ms * UPDATE_ATTEMPTS_SHARE
+        runs_ms = CONTENTION_TIMEOUT_MS if timeout_ms is None else timeout_ms * UPDATE_ATTEMPTS_SHARE
         self._pauses = contention_pauses(now_ms + runs_ms)
-        self._crowding = _Crowding(now_ms)
+        self._contention = _ContentionEstimate(now_ms)
         self._conflicts = 0
 
     def request_ms(self, now_ms: float) -> float:
@@ -172,4 +172,4 @@ class TransactionTime:
             )
         if not writes or self._conflicts % 2:
             return 0.0
-        return min(self._crowding.pause_ms(now_ms, pause_ms), self._pauses.deadline_ms - now_ms)
+        return min(self._contention.pause_ms(now_ms, pause_ms), self._pauses.deadline_ms - now_ms)

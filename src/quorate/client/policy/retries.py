@@ -66,7 +66,7 @@ class RetryBudget:
         self._tokens -= 1
         return True
 
-    def give_back(self, tokens: int) -> None:
+    def refund(self, tokens: int) -> None:
         self._tokens += tokens
 
 
@@ -79,14 +79,14 @@ class Operation(Generic[NodeT]):
         "_budget",
         "_command",
         "_failure",
-        "_owes",
+        "_next_is_retry",
         "_pauses",
         "_reasons",
         "_rests",
         "_router",
-        "_spent",
         "_timeout_ms",
-        "_tried",
+        "_tokens_spent",
+        "_tried_nodes",
         "_waited_ms",
     )
 
@@ -108,13 +108,13 @@ class Operation(Generic[NodeT]):
         self._waited_ms = command.waited_ms
         """The part of `command.waited_ms` that has already been added to the deadline."""
         self._attempts = 0
-        self._owes = False
+        self._next_is_retry = False
         """True if the next attempt is a retry, and costs a token."""
-        self._spent = 0
+        self._tokens_spent = 0
         self._failure: AttemptFailure | None = None
         self._rests = False
         """An overloaded node has requested a pause, which has not started yet."""
-        self._tried: list[NodeT] = []
+        self._tried_nodes: list[NodeT] = []
         """The nodes that were tried in the current round."""
         self._reasons: dict[tuple[str, FailureKind], str] = {}
         """The latest failure message for each node and kind of failure."""
@@ -131,16 +131,16 @@ class Operation(Generic[NodeT]):
         if self._rests and self._failure is not None:
             self._rests = False
             if self._failure.retry_after_ms >= remaining_ms:
-                raise self._ending()
+                raise self._final_error()
             return None, max(1, self._failure.retry_after_ms)
-        if self._owes and self._budget.spend(now_ms):
-            self._owes = False
-            self._spent += 1
+        if self._next_is_retry and self._budget.spend(now_ms):
+            self._next_is_retry = False
+            self._tokens_spent += 1
         node = None
-        if not self._owes and len(self._tried) < ATTEMPTS_PER_ROUND_MAX:
-            node = self._router.choose(self._bucket, self._command, self._tried)
+        if not self._next_is_retry and len(self._tried_nodes) < ATTEMPTS_PER_ROUND_MAX:
+            node = self._router.choose(self._bucket, self._command, self._tried_nodes)
         if remaining_ms <= 0:
-            raise self._ending()
+            raise self._final_error()
         if node is not None:
             far_ms = self._router.far_ms(self._bucket, self._command)
             limit_ms = self._router.attempt_ms(
@@ -149,8 +149,8 @@ class Operation(Generic[NodeT]):
             return node, limit_ms
         pause_ms = self._pauses.next_ms(now_ms)
         if not pause_ms:
-            raise self._ending()
-        self._tried.clear()
+            raise self._final_error()
+        self._tried_nodes.clear()
         return None, pause_ms
 
     def remaining_ms(self, now_ms: float) -> float:
@@ -160,9 +160,9 @@ class Operation(Generic[NodeT]):
     def succeeded(self, node: NodeT) -> None:
         """Record that the last attempt, at `node`, has succeeded."""
         if node.failures:
-            node.worked()
-        if self._spent:
-            self._budget.give_back(self._spent)
+            node.on_success()
+        if self._tokens_spent:
+            self._budget.refund(self._tokens_spent)
 
     def failed(self, node: NodeT, reply: Reply, attempt_ms: float, now_ms: float) -> None:
         """Record that the attempt at `node` failed with `reply`. Raises `CallerError` or `OutcomeUnknown` if no retry
@@ -172,29 +172,29 @@ class Operation(Generic[NodeT]):
             # The call only waited for room while other calls got replies, so this does not count as a failed attempt.
             return
         self._attempts += 1
-        self._tried.append(node)
+        self._tried_nodes.append(node)
         # An attempt that the deadline has cut short says less about the node than an earlier one.
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
         self._failure = failure
         if failure.kind in _PERMANENT:
-            raise self._ending()
+            raise self._final_error()
         self._router.failed(node, failure, attempt_ms, now_ms)
         if failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
-            raise self._ending()
+            raise self._final_error()
         if failure.kind in MAY_BE_DONE and self._command.safety is not Safety.READ:
             self._command.may_be_done = True
             if self._command.safety is not Safety.REPLAYABLE:
-                raise self._ending()
-        self._owes = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
+                raise self._final_error()
+        self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
         self._rests = failure.kind is FailureKind.OVERLOADED
 
-    def abandoned(self, reason: str) -> QuorateError:
+    def abandonment_error(self, reason: str) -> QuorateError:
         """Return the error for a call that ends for an outside `reason`, such as the closing of the client."""
         self._reasons["", FailureKind.NOT_SENT] = reason
-        return self._ending()
+        return self._final_error()
 
-    def _ending(self) -> QuorateError:
+    def _final_error(self) -> QuorateError:
         """The error for the whole operation, which may differ from that of its last attempt."""
         verb, failure = self._command.verb, self._failure
         reasons = list(self._reasons.values())

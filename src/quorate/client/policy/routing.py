@@ -48,7 +48,7 @@ from quorate.net.address import split_address
 _BALANCE: Final = 8
 FAR_MS: Final = 100
 """A node with a longer round trip than this is connected in advance, so that no call has to wait for that."""
-_PROBES_MORE_PATIENT: Final = 2
+_PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """The time limit of a probe doubles for this many consecutive failures."""
 _FADE_INTERVAL_MS: Final = 1_000
 _WEIGHT: Final = 1 / 16
@@ -124,9 +124,9 @@ class Node:
     def probe_ms(self) -> float:
         """Return the time limit of a probe. It grows with each failure, because the node may be farther than
         estimated."""
-        return float(PROBE_TIMEOUT_MS << min(max(self.failures - 1, 0), _PROBES_MORE_PATIENT))
+        return float(PROBE_TIMEOUT_MS << min(max(self.failures - 1, 0), _PROBE_TIMEOUT_DOUBLINGS))
 
-    def worked(self) -> None:
+    def on_success(self) -> None:
         """Record a successful request, which ends any suspicion of the node."""
         self.failures = 0
         self.suspected = False
@@ -137,7 +137,7 @@ class Node:
         self.failures += 1
         self.probe_at_ms = now_ms + delay_ms
 
-    def probed(self) -> None:
+    def on_probe_reply(self) -> None:
         """Record an answered probe, so that the node gets requests again. `failures` stays, so a relapse backs off
         longer."""
         self.suspected = False
@@ -171,7 +171,9 @@ class _View(Generic[NodeT]):
         found = table[partition]
         if found is None:
             n, bits, pin = decode_scheme(scheme)
-            numbers = self._lists.serving(self.region, n, bits).replicas(placed_like(pin, partition, len(table)), n)
+            numbers = self._lists.serving_lists(self.region, n, bits).replicas(
+                placed_like(pin, partition, len(table)), n
+            )
             found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)
         return found
 
@@ -204,7 +206,7 @@ class Router(Generic[NodeT]):
         """The distance of the farthest region, or 0 if there is only one."""
         self._faded_at_ms = 0.0
 
-    def renewed(self) -> Router[NodeT]:
+    def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
         router = Router(self.make_node, self.regions.wanted, self._only)
         view = self._view
@@ -221,7 +223,7 @@ class Router(Generic[NodeT]):
             router.gateway = self.make_node(self.gateway.address)
         return router
 
-    def everyone(self) -> list[NodeT]:
+    def all_nodes(self) -> list[NodeT]:
         return [*self.nodes.values(), *([] if self.gateway is None else [self.gateway])]
 
     def denied_everywhere(self) -> bool:
@@ -293,7 +295,7 @@ class Router(Generic[NodeT]):
         self._default_n = default_n or default_properties(nodes_of_largest(ring.members)).n
         self._defaults = defaults or Placement()
         self.regions.nodes = by_region
-        self._look(ring, by_number)
+        self._build_tables(ring, by_number)
         return departed
 
     def set_buckets(self, placement: Mapping[bytes, Placement]) -> None:
@@ -301,7 +303,7 @@ class Router(Generic[NodeT]):
         if self._placement != placement:
             self._placement = placement
             if self._view is not None:
-                self._look(self._view.ring, self._view.by_number)
+                self._build_tables(self._view.ring, self._view.by_number)
 
     def settle(self) -> None:
         """Choose the nearest region again, after a distance may have been measured."""
@@ -309,9 +311,9 @@ class Router(Generic[NodeT]):
             self.regions.settle()
             self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
             if self._view.region != self.regions.own:
-                self._look(self._view.ring, self._view.by_number)
+                self._build_tables(self._view.ring, self._view.by_number)
 
-    def _look(self, ring: Ring, by_number: Mapping[int, NodeT]) -> None:
+    def _build_tables(self, ring: Ring, by_number: Mapping[int, NodeT]) -> None:
         """Build the routing tables for `ring`, as seen from the client's own region."""
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms

@@ -235,7 +235,7 @@ _PREFIXES: Final = {
 }
 
 
-def told_late(reply: Reply) -> bool:
+def refused_as_late(reply: Reply) -> bool:
     """True if the node refused a command as late while the client was still waiting for it.
 
     Their clocks have then drifted apart, for example after a suspend. A new connection compares them again.

@@ -91,7 +91,7 @@ def _key(cluster_id: str, secret: bytes) -> str:
 
 
 def _secrets(cluster_id: str, secret: bytes) -> list[dict[str, str]]:
-    return [{"secret": _spelling(secret), "membership_key": _key(cluster_id, secret)}]
+    return [{"secret": _secret_text(secret), "membership_key": _key(cluster_id, secret)}]
 
 
 def _body(ring: dict[str, Any], copies: int, buckets: dict[bytes, dict[str, Any]], secret: bytes) -> bytes:
@@ -113,7 +113,7 @@ def _settings(properties: dict[str, Any], copies: int) -> dict[str, Any]:
     return {name: properties[name] for name, default in implied.items() if properties[name] != default}
 
 
-def _spelling(secret: bytes) -> str:
+def _secret_text(secret: bytes) -> str:
     """The secret as text for a configuration. It is derived from the bytes, because nodes may have spelled it
     differently."""
     text = secret.decode(errors="replace")

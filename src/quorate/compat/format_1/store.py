@@ -37,7 +37,7 @@ END: Final = b"\xff" * 4
 BATCH_OPERATIONS_MAX: Final = 4096
 BATCH_BYTES_MAX: Final = 4 * MIB
 
-_KEPT: Final = (LEDGER_KEY, b"filling", b"filled")
+_UNCHANGED_KEYS: Final = (LEDGER_KEY, b"filling", b"filled")
 """The documents that mean the same in both formats. Hash trees are rebuilt, and epochs start afresh."""
 _COLLECT_QUIET_MS: Final = 180_000
 """How long format 1 waited between proving that tombstones could be collected and removing them."""
@@ -71,21 +71,21 @@ def change_stored_rings(engine: Engine, change: Callable[[RingValue], RingValue]
     stored = engine.get(Space.META, LEDGER_KEY)
     if stored is not None:
         ledger = with_rings(migrated_ledger(_decoded_ledger(stored)), change)
-        engine.write([(Space.META, LEDGER_KEY, _sealed(msgspec.msgpack.encode(ledger)))])
+        engine.write([(Space.META, LEDGER_KEY, _add_checksum(msgspec.msgpack.encode(ledger)))])
 
 
-def _sealed(document: bytes) -> bytes:
+def _add_checksum(document: bytes) -> bytes:
     return xxh3_64_digest(document) + document
 
 
-def _opened(stored: bytes | None) -> bytes:
+def _strip_checksum(stored: bytes | None) -> bytes:
     """The document behind its checksum; empty if it is missing or damaged."""
-    return stored[8:] if stored is not None and _sealed(stored[8:]) == stored else b""
+    return stored[8:] if stored is not None and _add_checksum(stored[8:]) == stored else b""
 
 
 def _decoded_ledger(stored: bytes) -> LedgerState:
     try:
-        return msgspec.msgpack.decode(_opened(stored), type=LedgerState)
+        return msgspec.msgpack.decode(_strip_checksum(stored), type=LedgerState)
     except (ValueError, RecursionError) as error:
         raise PeerError("the ring in the store is damaged") from error
 
@@ -94,13 +94,13 @@ def _documents(
     engine: Engine, ledger: LedgerState, metadata: ClusterMetadata, grace_ms: int
 ) -> Iterator[WriteOperation]:
     for key, _ in engine.scan(Space.META, b"", END):
-        if key not in _KEPT:
+        if key not in _UNCHANGED_KEYS:
             yield Space.META, key, None
-    yield Space.META, LEDGER_KEY, _sealed(msgspec.msgpack.encode(ledger))
+    yield Space.META, LEDGER_KEY, _add_checksum(msgspec.msgpack.encode(ledger))
     if (generation := engine.get(Space.META, b"incarnation")) is not None:
         yield Space.META, b"gossip_generation", generation
     if stamps := _stamps(engine, metadata.ring.last_number, grace_ms):
-        document = _sealed(msgspec.msgpack.encode(stamps))
+        document = _add_checksum(msgspec.msgpack.encode(stamps))
         for partition in range(metadata.ring.partitions):
             yield Space.META, b"stamps " + partition.to_bytes(2, "big"), document
 
@@ -113,7 +113,7 @@ def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] 
     from the others. If all nodes were down together, none has missed anything.
     """
     alive_ms, collected_ms = (
-        int.from_bytes(_opened(engine.get(Space.META, key)), "big") for key in (b"alive", b"collected")
+        int.from_bytes(_strip_checksum(engine.get(Space.META, key)), "big") for key in (b"alive", b"collected")
     )
     alive_ms = max(alive_ms, collected_ms)
     if not alive_ms:
@@ -140,11 +140,13 @@ class _Data:
                 body = converted_record(unpack(key, stored)[2])
             except DamagedRecord:
                 continue
-            if body is not None and not self._moved((Space.DATA, key, None), key, body):
+            if body is not None and not self._move_if_needed((Space.DATA, key, None), key, body):
                 self._add(Space.DATA, key, pack(digest_of(key, body), 0, body))
         for key, stored in self._engine.scan(Space.HINTS, b"", END):
             hint = converted_hint(key, stored)
-            if hint is not None and not self._moved((Space.HINTS, key, None), split_hint_key(key)[1], hint.body):
+            if hint is not None and not self._move_if_needed(
+                (Space.HINTS, key, None), split_hint_key(key)[1], hint.body
+            ):
                 self._add(Space.HINTS, key, pack_hint(key, hint))
         self._flush()
 
@@ -161,7 +163,7 @@ class _Data:
             self._batch, self._batch_bytes = [], 0
             self._on_batch(self._count)
 
-    def _moved(self, removal: WriteOperation, old_key: bytes, body: bytes) -> bool:
+    def _move_if_needed(self, removal: WriteOperation, old_key: bytes, body: bytes) -> bool:
         """Move the record if its key now belongs to another partition. Returns False if it does not.
 
         The new replicas may be other nodes. They get hints, which are delivered as soon as they connect.
@@ -176,17 +178,17 @@ class _Data:
         for replica in self._placements.of(partition, scheme_of(n, n)).write_replicas:
             if replica == self._number:
                 stored = self._engine.get(Space.DATA, key)
-                merged = body if stored is None else _merged(body, unpack(key, stored)[2])
+                merged = body if stored is None else _merge_bodies(body, unpack(key, stored)[2])
                 batch.append((Space.DATA, key, pack(digest_of(key, merged), 0, merged)))
             else:
                 at = hint_key(replica, key)
                 stored = self._engine.get(Space.HINTS, at)
-                merged = body if stored is None else _merged(body, unpack_hint(at, stored).body)
+                merged = body if stored is None else _merge_bodies(body, unpack_hint(at, stored).body)
                 batch.append((Space.HINTS, at, pack_hint(at, Hint(0, 0, merged))))
         self._engine.write(batch)
         self._count += 1
         return True
 
 
-def _merged(body: bytes, other: bytes) -> bytes:
+def _merge_bodies(body: bytes, other: bytes) -> bytes:
     return encode_record(sync(decode_record(body), decode_record(other)))

@@ -98,7 +98,7 @@ class Catalog:
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
-        return _existing(await self.find(session, name), name)
+        return _require_table(await self.find(session, name), name)
 
     async def read(self, session: Session, bucket: bytes) -> Table | None:
         require(session.account, Need.READ, bucket)
@@ -203,7 +203,7 @@ class Catalog:
         await self.describe(session, name)
 
         async def body(inside: Session) -> Table:
-            table = change(_existing(await self.read(inside, key[0]), name))
+            table = change(_require_table(await self.read(inside, key[0]), name))
             await store(inside, key, table)
             return table
 
@@ -242,7 +242,7 @@ class Catalog:
                 return True
             if deleted_streams.streams_to_keep(session, table):
                 await self.prepare_bucket(session, deleted_streams.BUCKET)
-                if not await deleted_streams.keep(session, table, until_ms):
+                if not await deleted_streams.archive_streams(session, table, until_ms):
                     return False
             result = await steps.Wait[Admin | Failure](delete)
             if isinstance(result, Admin):
@@ -254,7 +254,7 @@ class Catalog:
         raise Failed(result)
 
 
-def _existing(table: Table | None, name: str) -> Table:
+def _require_table(table: Table | None, name: str) -> Table:
     if table is None:
         raise not_found(f"Table: {name} not found")
     return table

@@ -33,7 +33,7 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
-from quorate.data.tables.storage import encode, load, store, trusted
+from quorate.data.tables.storage import encode, load, privileged_session, store
 from quorate.data.tables.table import bucket_of
 from quorate.data.tables.values import SETS, kind_of
 from quorate.data.tables.writes import Write, Written
@@ -137,10 +137,10 @@ class _Guard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _trimmed(self._completions, new), KEY_TTL_MS)
+        await store(inside, self.key, _add_and_evict(self._completions, new), KEY_TTL_MS)
 
 
-def _trimmed(completions: _Completions, new: _Completion) -> _Completions:
+def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
     """Add a record, and evict old ones. Recent records of retries are never evicted, because their first attempts may
     still arrive. `stops` bounds their number."""
     recent = [one for one in completions.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
@@ -156,7 +156,7 @@ def _trimmed(completions: _Completions, new: _Completion) -> _Completions:
     return _Completions(new.at_ms if excess > 0 else lost_ms, kept)
 
 
-class _Use(msgspec.Struct, array_like=True):
+class _TokenUse(msgspec.Struct, array_like=True):
     """The stored use of a token. A request without an id stores only its digest instead, for ten minutes."""
 
     digest: str
@@ -165,7 +165,7 @@ class _Use(msgspec.Struct, array_like=True):
     by_retry: bool
 
 
-_USES: Final[msgspec.json.Decoder[str | _Use]] = msgspec.json.Decoder(str | _Use)
+_TOKEN_USES: Final[msgspec.json.Decoder[str | _TokenUse]] = msgspec.json.Decoder(str | _TokenUse)
 _TABLE_IDS: Final = msgspec.json.Decoder(str)
 
 
@@ -182,8 +182,8 @@ class Token(NamedTuple):
         return TOKEN_BUCKET, self.name
 
     async def stops(self, inside: Session) -> bool:
-        used, attempt = await load(inside, self.key, _USES), self.attempt
-        if isinstance(used, _Use):
+        used, attempt = await load(inside, self.key, _TOKEN_USES), self.attempt
+        if isinstance(used, _TokenUse):
             if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):
                 return True
             used = used.digest if self.digest and inside.now_ms() - used.at_ms < TOKEN_TTL_MS else None
@@ -196,7 +196,7 @@ class Token(NamedTuple):
         if self.attempt is None:
             await store(inside, self.key, self.digest, TOKEN_TTL_MS)
         else:
-            use = _Use(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
+            use = _TokenUse(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
             await store(inside, self.key, use, KEY_TTL_MS)
 
 
@@ -209,9 +209,9 @@ async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt
     if attempt is None:
         return (await catalog.describe(session, name)).id
     key = TOKEN_BUCKET, attempt.request_id.encode()
-    if attempt.is_retry and (table_id := await load(trusted(session), key, _TABLE_IDS)):
+    if attempt.is_retry and (table_id := await load(privileged_session(session), key, _TABLE_IDS)):
         return table_id
     table = await catalog.describe(session, name)
     await catalog.prepare_bucket(session, TOKEN_BUCKET)
-    await store(trusted(session), key, table.id, KEY_TTL_MS)
+    await store(privileged_session(session), key, table.id, KEY_TTL_MS)
     return table.id

@@ -23,7 +23,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.tables import limits, streams
-from quorate.data.tables.storage import TABLES, decoded, load, store, transact, trusted
+from quorate.data.tables.storage import TABLES, decoded, load, privileged_session, store, transact
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
 from quorate.interface.store import KeysRequest
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -53,10 +53,10 @@ def streams_to_keep(session: Session, table: Table) -> list[Stream]:
     return [stream for stream in table.streams if stream.is_kept(session.now_ms())]
 
 
-async def keep(session: Session, table: Table, until_ms: float) -> bool:
+async def archive_streams(session: Session, table: Table, until_ms: float) -> bool:
     """Close and copy the streams of a table that is flagged as `deleting`. Returns False if the monotonic time
     `until_ms` has come first, or if another node has finished the deletion."""
-    session = trusted(session)
+    session = privileged_session(session)
     for stream in streams_to_keep(session, table):
         for shard in range(stream.shards):
             if not await _copy_shard(session, table, stream, shard, until_ms):
@@ -98,10 +98,10 @@ async def find(session: Session, table_name: str, created_ms: int) -> Table | No
     key = BUCKET, _PREFIX + _name(table_name, created_ms)
     if not session.is_register(key):
         return None
-    return await load(trusted(session), key, TABLES)
+    return await load(privileged_session(session), key, TABLES)
 
 
-async def listed(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
+async def list_streams(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
     """Like `find`, for the first `count` streams after a (table name, creation time) that the user may read.
 
     If `table_name` is not empty, only the streams of tables with that name are listed.
@@ -112,7 +112,7 @@ async def listed(session: Session, table_name: str, after: tuple[str, int], coun
     if table_name:
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
     while len(found) < count and session.is_register((BUCKET, _PREFIX)):
-        page = await trusted(session).keys(request)
+        page = await privileged_session(session).keys(request)
         tables = [decoded(result, TABLES) for result in page.results]
         found += [table for table in tables if table is not None and session.account.reads(table.bucket)]
         if not page.cursor:

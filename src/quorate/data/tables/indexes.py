@@ -17,7 +17,7 @@ from quorate.data.indexes import Walk
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, reads
 from quorate.data.tables.key_ranges import KeyRange
-from quorate.data.tables.storage import Undecoded
+from quorate.data.tables.storage import UndecodedItems
 from quorate.data.tables.table import CREATING_UNTIL, Index, Table
 from quorate.data.tables.values import Item, Value, comparable, item_size
 from quorate.interface.index_queries import IndexesDocument, IndexRange
@@ -85,10 +85,10 @@ async def read_page(
             if error.failure.kind == "overloaded" or not session.connected:
                 raise
     source = reads.query(session, table, KeyRange(collection)) if collection else reads.scan(session, table, segment)
-    return await reads.read_page(session, _Searched(source, table, index, places, reverse), table, index, limit)
+    return await reads.read_page(session, _SortedSource(source, table, index, places, reverse), table, index, limit)
 
 
-def expiring(session: Session, node: Store, table: Table, first_s: int, last_s: int) -> ListedItems | None:
+def expiring_items(session: Session, node: Store, table: Table, first_s: int, last_s: int) -> ListedItems | None:
     """The items whose TTL attribute is between these Unix times. None if the attribute has no index."""
     for declared in filter(_ttl_declaration(table).is_like, node.indexes.declared(table.bucket)):
         begin, last = [
@@ -107,7 +107,7 @@ class ListedItems:
         self._session = session
         self._table = table
         self._walk = walk
-        self._undecoded = Undecoded(session)
+        self._undecoded = UndecodedItems(session)
         self._step_places: list[bytes] = []
         """The places of the hits in the walk's latest step, in order."""
 
@@ -137,10 +137,10 @@ class ListedItems:
             hits = [hit for hit in await self._walk.step(count) if hit.key.startswith(self._table.item_prefix)]
             self._step_places = [hit.place for hit in hits]
             self._undecoded.results += [hit.result for hit in hits]
-        return await self._undecoded.some()
+        return await self._undecoded.decode_next()
 
 
-class _Searched:
+class _SortedSource:
     """A `reads.Source` that reads all of another one, and returns one page of its items in the order of an index."""
 
     def __init__(self, source: reads.Source, table: Table, index: Index, places: KeyRange, reverse: bool) -> None:

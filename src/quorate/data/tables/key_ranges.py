@@ -9,9 +9,9 @@ from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
 from quorate.data.tables.table import SORT_SEPARATOR, Index, KeySchema, Table, check_key_value
 from quorate.data.tables.values import Value, comparable
-from quorate.values.indexes.item_keys import PART_END, escaped
+from quorate.values.indexes.item_keys import PART_END, escape_part
 
-_MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_MIRRORED_OPERATORS: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INVALID: Final = "Invalid condition in KeyConditionExpression: "
 UNSUPPORTED: Final = "Query key condition not supported"
 
@@ -63,16 +63,16 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
 def key_condition(call: Call) -> tuple[str, KeyCondition]:
     """The attribute that one comparison bounds, and the bound. Raises `TableError` if it is no such comparison."""
     operator, operands = call.name, call.operands
-    if operator not in (*_MIRRORED, "BETWEEN", "begins_with"):
+    if operator not in (*_MIRRORED_OPERATORS, "BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {operator}")
     if any(isinstance(operand, Call) for operand in operands):
         raise invalid("KeyConditionExpressions cannot contain nested operations")
-    if operator in _MIRRORED and isinstance(operands[0], Constant):
-        operator, operands = _MIRRORED[operator], operands[::-1]
+    if operator in _MIRRORED_OPERATORS and isinstance(operands[0], Constant):
+        operator, operands = _MIRRORED_OPERATORS[operator], operands[::-1]
     path, values = operands[0], [operand.value for operand in operands[1:] if isinstance(operand, Constant)]
     if not isinstance(path, Path):
         first = f"{operator} operator must have the key attribute as its first operand"
-        raise invalid(_INVALID + ("No key attribute specified" if operator in _MIRRORED else first))
+        raise invalid(_INVALID + ("No key attribute specified" if operator in _MIRRORED_OPERATORS else first))
     if len(values) < len(operands) - 1:
         raise invalid(f"{_INVALID}Multiple attribute names used in one condition")
     if len(path.parts) > 1:
@@ -89,11 +89,11 @@ def range_of(table: Table, index: Index | None, conditions: dict[str, KeyConditi
     if index is None:
         prefix, separator = table.collection_prefix(equal[0]), SORT_SEPARATOR
     else:
-        prefix, separator = b"".join([escaped(part) + PART_END for part in equal]), b""
+        prefix, separator = b"".join([escape_part(part) + PART_END for part in equal]), b""
     if not sorts:
         return KeyRange(prefix)
     operator, values = used[-1]
-    parts = [separator + (escaped(part) if index else part) for part in map(comparable, values)]
+    parts = [separator + (escape_part(part) if index else part) for part in map(comparable, values)]
     if operator == "begins_with":
         stem = parts[0].rstrip(b"\xff")
         return KeyRange(prefix, parts[0], stem and stem[:-1] + bytes([stem[-1] + 1]))

@@ -36,7 +36,7 @@ IN_DOUBT_MAX: Final = 10_000
 """The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""
 _SEARCHES_MAX: Final = 4
 """How often a shard is searched before the transaction. Each search covers the pages filled during the last one."""
-_CANNOT_TELL: Final = Failure(
+_OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
     "an earlier attempt may be missing from the new stream, which a node of an earlier release has written to; "
     "read the item",
@@ -61,7 +61,7 @@ async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
 
 
 async def _resolve(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
-    if await _present(session, catalog, table) is not None:
+    if await _current_table(session, catalog, table) is not None:
         # This changes no item, but takes a new ballot. Afterwards the in-doubt write is either done or can never be.
         await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))
         await record_if_missed(session, catalog, table, key)
@@ -71,12 +71,12 @@ async def record_if_missed(
     session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
     """Add a record for an item that was written under the description `used`, if a stream has been enabled since."""
-    table = await _present(session, catalog, used)
+    table = await _current_table(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
         await _record(session, catalog, table, item, change)
 
 
-async def _present(session: Session, catalog: Catalog, used: Table) -> Table | None:
+async def _current_table(session: Session, catalog: Catalog, used: Table) -> Table | None:
     table = await catalog.find(session, used.name)
     return table if table is not None and table.id == used.id and not table.deleting else None
 
@@ -115,7 +115,7 @@ async def _record(
         if latest is not None and latest.leads_to(new):
             return
         if may_have_record and new is not None and latest is not None and latest.hides_result:
-            raise Failed(_CANNOT_TELL)
+            raise Failed(_OUTCOME_UNKNOWN)
         old = change[0] if change is not None and change[1] == new else new
         if old is None and new is None:
             old = table.key_attributes(item)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from quorate.base.errors import CallerError
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
-from quorate.data.tables.storage import TABLES, trusted
+from quorate.data.tables.storage import TABLES, privileged_session
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
 from quorate.metadata.table_names import BUCKET_PREFIX
 
@@ -39,7 +39,9 @@ async def _table_in(session: Session, bucket: bytes) -> Table | None:
     key = (bucket, DESCRIPTION_KEY)
     if not session.is_register(key):
         return None
-    found = await trusted(session).get(key)  # The protection also applies to users who may not read the table.
+    found = await privileged_session(session).get(
+        key
+    )  # The protection also applies to users who may not read the table.
     try:
         return TABLES.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):

@@ -12,7 +12,7 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits
 from quorate.data.tables.key_ranges import KeyRange
-from quorate.data.tables.storage import Undecoded, reserve_decoded
+from quorate.data.tables.storage import UndecodedItems, reserve_decoded
 from quorate.data.tables.table import Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.data.transactions.runner import atomically
@@ -33,7 +33,7 @@ class Listing:
     def __init__(self, session: Session, request: KeysRequest) -> None:
         self._session = session
         self._request: KeysRequest | None = request
-        self._undecoded = Undecoded(session)
+        self._undecoded = UndecodedItems(session)
 
     @property
     def holds_items(self) -> bool:
@@ -43,7 +43,7 @@ class Listing:
     async def more(self, count: int) -> list[Item] | None:
         session, request = self._session, self._request
         if self._undecoded.results:
-            return await self._undecoded.some()
+            return await self._undecoded.decode_next()
         if request is None:
             return None
         if request.cursor:
@@ -54,7 +54,7 @@ class Listing:
         page = await session.keys(replace(request, limit=min(count, limits.LISTED_ITEMS_MAX), values=True))
         self._request = replace(request, cursor=page.cursor) if page.cursor else None
         self._undecoded.results += page.results
-        return await self._undecoded.some()
+        return await self._undecoded.decode_next()
 
 
 def scan(session: Session, table: Table, segment: tuple[int, int] = (0, 1), after: Item | None = None) -> Listing:

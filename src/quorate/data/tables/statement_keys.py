@@ -72,7 +72,7 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
     return found[::-1] if descending else found
 
 
-def narrowed(
+def split_by_sort_key(
     table: Table, index: Index | None, where: Node | None, queries: list[Query], reverse: bool
 ) -> Iterator[Query]:
     """Split each query into one for each sort key that the clause lists with `IN` or `OR`."""

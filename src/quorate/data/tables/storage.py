@@ -45,7 +45,7 @@ class JsonSize(NamedTuple):
     """An estimate of the memory that the decoded JSON takes."""
 
 
-def measured(text: bytes) -> Divided[JsonSize]:
+def estimate_json_size(text: bytes) -> Divided[JsonSize]:
     """Estimate in steps the cost of decoding `text`, which depends far more on the number of its values than on its
     length. It need not be valid JSON."""
     commas = objects = arrays = in_string = 0
@@ -95,19 +95,19 @@ async def wait_to_decode(session: Session, found: GetResult) -> None:
 
 async def reserve_decoded(session: Session, item: Item) -> int:
     """Count a large decoded item in the clients' memory, and return its bytes. Raises `Failed` if there is no room."""
-    size = (await session.database.long_steps.run(measured(encode(item)))).decoded_bytes
+    size = (await session.database.long_steps.run(estimate_json_size(encode(item)))).decoded_bytes
     session.reserve(size)
     return size
 
 
-class Undecoded:
+class UndecodedItems:
     """Items that were read together, and are decoded a few at a time."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self.results: deque[GetResult] = deque()
 
-    async def some(self) -> list[Item]:
+    async def decode_next(self) -> list[Item]:
         """Decode the next few items. If that is a long step, other requests run first."""
         taken, size = [], 0
         while self.results and size <= _DECODED_TOGETHER_BYTES:
@@ -126,7 +126,7 @@ async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -
         await session.put(PutRequest(*key, encode(document), JSON_TYPE, ttl_ms=ttl_ms))
 
 
-def trusted(session: Session) -> Session:
+def privileged_session(session: Session) -> Session:
     """A session for keys that the user needs no right to."""
     forked = session.fork()
     forked.account = EVERYTHING

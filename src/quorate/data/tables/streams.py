@@ -23,7 +23,7 @@ from quorate.data.tables.errors import TableError, not_found
 from quorate.data.tables.storage import decoded, encode, load, store
 from quorate.data.tables.table import Stream, Table
 from quorate.data.tables.values import Item, item_size
-from quorate.values.indexes.item_keys import ordered
+from quorate.values.indexes.item_keys import sortable_bytes
 
 PAGE_POSITIONS: Final = 1_000
 """The positions that each page spans. No page can hold that many records."""
@@ -81,7 +81,9 @@ def head_for(table: Table, item: Item) -> Key | None:
     if table.stream is None:
         return None
     name, kind = table.schema.partition[0]
-    return head_key(table, table.stream, xxh3_64_intdigest(ordered(kind, item[name][kind])) % table.stream.shards)
+    return head_key(
+        table, table.stream, xxh3_64_intdigest(sortable_bytes(kind, item[name][kind])) % table.stream.shards
+    )
 
 
 def _page_key(head: Key, number: int) -> Key:

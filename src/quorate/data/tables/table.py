@@ -25,7 +25,7 @@ from quorate.data.tables import limits
 from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, Mismatch, invalid, invalid_parameter
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
 from quorate.metadata.table_names import BUCKET_PREFIX
-from quorate.values.indexes.item_keys import ordered
+from quorate.values.indexes.item_keys import sortable_bytes
 from quorate.values.intent_types import KeyName
 
 DESCRIPTION_KEY: Final = b"table"
@@ -139,9 +139,9 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     def key_of(self, item: Item) -> KeyName:
         """The bucket and key under which an item is stored. `item` needs only valid key attributes."""
         name, kind = self.key_schema[0]
-        key = self.collection_prefix(ordered(kind, item[name][kind])) + SORT_SEPARATOR
+        key = self.collection_prefix(sortable_bytes(kind, item[name][kind])) + SORT_SEPARATOR
         for name, kind in self.schema.sort:
-            key += ordered(kind, item[name][kind])
+            key += sortable_bytes(kind, item[name][kind])
         return self.bucket, key
 
     def key_attributes(self, item: Item, index: Index | None = None) -> Item:

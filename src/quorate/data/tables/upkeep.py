@@ -45,7 +45,7 @@ _COPY_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
 
 
-class _Pass(NamedTuple):
+class _TablePass(NamedTuple):
     """A pass over the items of a table that is under way."""
 
     table: Table
@@ -64,7 +64,7 @@ class Upkeep:
         self._catalog = catalog
         self._due_ms: dict[bytes, float] = {}
         """The monotonic time of the next step, for each bucket that this node works on."""
-        self._passes: dict[bytes, _Pass] = {}
+        self._passes: dict[bytes, _TablePass] = {}
         self._failures: dict[bytes, str] = {}
         """Why the last step failed, by bucket. Replicas that are down are the usual cause, so this is no error."""
 
@@ -117,8 +117,8 @@ class Upkeep:
             counts = session.now_ms() - (table.counted_ms or table.created_ms) >= _count_interval_ms(table)
             if not counts and not table.ttl_attribute:
                 return _INTERVAL_MS
-            expired = None if counts else indexes.expiring(session, self._node, table, *_expired_times(session))
-            running = _Pass(table, expired or reads.scan(session, table), session.now_ms(), {} if counts else None)
+            expired = None if counts else indexes.expiring_items(session, self._node, table, *_expired_times(session))
+            running = _TablePass(table, expired or reads.scan(session, table), session.now_ms(), {} if counts else None)
         has_more, busy_ms = await self._advance(session, running)
         if has_more:
             self._passes[bucket] = running
@@ -144,7 +144,7 @@ class Upkeep:
     async def _change(self, session: Session, table: Table, change: Callable[[Table], Table]) -> None:
         await self._catalog.change(session, table.name, lambda now: change(now) if now.id == table.id else now)
 
-    async def _advance(self, session: Session, running: _Pass) -> tuple[bool, float]:
+    async def _advance(self, session: Session, running: _TablePass) -> tuple[bool, float]:
         """Count and expire about a page of items. Returns whether the pass continues, and the time spent reading."""
         clock, (table, source, _, counts) = self._database.clock, running
         busy_ms, read = 0.0, 0

@@ -14,7 +14,7 @@ from quorate.base.steps import Divided
 from quorate.data.tables.errors import INVALID_PARAMETER, TableError, invalid, invalid_parameter
 from quorate.data.tables.limits import ATTRIBUTE_NAME_BYTES_MAX, NESTING_MAX
 from quorate.data.tables.numbers import canonical, size_of_number
-from quorate.values.indexes.item_keys import ordered
+from quorate.values.indexes.item_keys import sortable_bytes
 
 Value = dict[str, Any]
 Item = dict[str, Value]
@@ -43,7 +43,7 @@ _ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
 SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
 
 
-class Checked(Value):
+class CheckedValue(Value):
     """A value that has been validated, made canonical and measured, so that none of this is repeated."""
 
     __slots__ = ("size",)
@@ -54,7 +54,7 @@ def kind_of(value: Value) -> str:
     return next(iter(value))
 
 
-def malformed(found: object, expected: type) -> TableError:
+def wrong_json_type(found: object, expected: type) -> TableError:
     """The error for a member of a request that has the wrong JSON type."""
     if isinstance(found, dict):
         message = "Start of structure or map found where not expected"
@@ -85,13 +85,13 @@ def checked_item(given: dict[str, Any], depth: int = 1) -> Item:
         if len(name) > _SHORT_NAME:
             check_name(name)
         is_string = type(value) is dict and len(value) == 1 and type(value.get("S")) is str
-        item[name] = value if is_string and depth <= NESTING_MAX else checked(value, depth)
+        item[name] = value if is_string and depth <= NESTING_MAX else canonical_value(value, depth)
     return item
 
 
-def checked(given: Any, depth: int = 1) -> Value:
+def canonical_value(given: Any, depth: int = 1) -> Value:
     """The canonical form of a value from a request. Raises `TableError`."""
-    if type(given) is Checked:
+    if type(given) is CheckedValue:
         return given
     kind, content = _only_member(given)
     if depth > NESTING_MAX:
@@ -101,7 +101,7 @@ def checked(given: Any, depth: int = 1) -> Value:
     if kind == "M":
         return {kind: checked_item(content, depth + 1)}
     if kind == "L":
-        return {kind: [checked(element, depth + 1) for element in content]}
+        return {kind: [canonical_value(element, depth + 1) for element in content]}
     if kind in SETS:
         return _checked_set(kind, content)
     if kind == "NULL" and not content:
@@ -109,11 +109,11 @@ def checked(given: Any, depth: int = 1) -> Value:
     return {kind: content}
 
 
-def checked_in_steps(given: Any, bytes_max: int) -> Divided[Checked]:
-    """Like `checked`, in steps, for a large value. It changes the lists and maps of `given` in place, and raises as
-    soon as the size exceeds `bytes_max`."""
+def checked_in_steps(given: Any, bytes_max: int) -> Divided[CheckedValue]:
+    """Like `canonical_value`, in steps, for a large value. It changes the lists and maps of `given` in place, and
+    raises as soon as the size exceeds `bytes_max`."""
     value, size = yield from _in_steps(given, 1, bytes_max)
-    result = Checked(value)
+    result = CheckedValue(value)
     result.size = size
     return result
 
@@ -136,7 +136,7 @@ def _in_steps(given: Any, depth: int, bytes_max: int) -> Divided[tuple[Value, in
     elif kind in SETS and len(content) > _VALUES_PER_STEP and depth <= NESTING_MAX:
         value, size = yield from _set_in_steps(kind, content, bytes_max)
     else:
-        value = checked(given, depth)
+        value = canonical_value(given, depth)
         size = value_size(value)
         if kind in SETS:
             yield
@@ -150,9 +150,9 @@ def _set_in_steps(kind: str, given: list[Any], bytes_max: int) -> Divided[tuple[
     size = 0
     for count, text in enumerate(given):
         if type(text) is not str:
-            raise malformed(text, str)
+            raise wrong_json_type(text, str)
         member = _scalar(kind[0], text)
-        members[ordered(kind[0], member)] = member
+        members[sortable_bytes(kind[0], member)] = member
         if len(members) <= count:
             raise _duplicates(kind, given[: count + 1])
         size += _scalar_size(kind[0], member)
@@ -169,7 +169,7 @@ def _only_member(given: Any) -> tuple[str, Any]:
         if type(content) is _JSON_TYPES.get(kind):
             return kind, content
     elif given is not None and type(given) is not dict:
-        raise malformed(given, dict)
+        raise wrong_json_type(given, dict)
     members = [member for member in (given or {}).items() if member[0] in _JSON_TYPES and member[1] is not None]
     if not members:
         raise invalid(f"Supplied AttributeValue is empty, {_ONE_TYPE}")
@@ -177,7 +177,7 @@ def _only_member(given: Any) -> tuple[str, Any]:
         raise invalid(SEVERAL_TYPES)
     kind, content = members[0]
     if type(content) is not _JSON_TYPES[kind]:
-        raise malformed(content, _JSON_TYPES[kind])
+        raise wrong_json_type(content, _JSON_TYPES[kind])
     return kind, content
 
 
@@ -200,7 +200,7 @@ def _checked_set(kind: str, given: list[Any]) -> Value:
         raise invalid_parameter(_EMPTY_SETS[kind])
     for member in given:
         if type(member) is not str:
-            raise malformed(member, str)
+            raise wrong_json_type(member, str)
     value = set_of(kind, [_scalar(kind[0], member) for member in given])
     if len(value[kind]) < len(given):
         raise _duplicates(kind, given)
@@ -224,13 +224,13 @@ def _duplicates(kind: str, given: list[str]) -> TableError:
 
 
 def set_of(kind: str, members: Iterable[str]) -> Value:
-    return {kind: sorted(set(members), key=lambda member: ordered(kind[0], member))}
+    return {kind: sorted(set(members), key=lambda member: sortable_bytes(kind[0], member))}
 
 
 def comparable(value: Value) -> bytes:
     """Encode a string, number or binary as bytes that sort in DynamoDB's order."""
     ((kind, text),) = value.items()
-    return ordered(kind, text)
+    return sortable_bytes(kind, text)
 
 
 def depth_of(value: Value) -> int:
@@ -252,7 +252,7 @@ def item_size(item: Item | None) -> int:
 
 
 def value_size(value: Value) -> int:
-    if type(value) is Checked:
+    if type(value) is CheckedValue:
         return value.size
     if "N" in value:
         return size_of_number(value["N"])

@@ -18,8 +18,17 @@ from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError, invalid, not_found
 from quorate.data.tables.expressions.evaluation import holds, holds_in_steps
 from quorate.data.tables.expressions.syntax import Action, Node
-from quorate.data.tables.expressions.updates import TOO_LARGE, updated
-from quorate.data.tables.storage import ITEMS, decoded, json_bytes, measured, store, transact, trusted, wait_to_decode
+from quorate.data.tables.expressions.updates import TOO_LARGE, apply_actions
+from quorate.data.tables.storage import (
+    ITEMS,
+    decoded,
+    estimate_json_size,
+    json_bytes,
+    privileged_session,
+    store,
+    transact,
+    wait_to_decode,
+)
 from quorate.data.tables.table import Table, is_too_large
 from quorate.data.tables.values import Item, item_size
 from quorate.dynamo.requests import GetResult
@@ -139,7 +148,7 @@ async def write_all(
         try:
             return await _Transaction(catalog, writes, guard).run(session)
         except _OldDescription:
-            writes = [await _renewed(session, catalog, write) for write in writes]
+            writes = [await _with_current_table(session, catalog, write) for write in writes]
         except Failed as error:
             _note_failure(session, catalog, writes, error)
             raise
@@ -154,7 +163,7 @@ def _note_failure(session: Session, catalog: Catalog, writes: Sequence[Write], e
             late_writes.note_in_doubt(catalog, write.table, write.item)
 
 
-async def _renewed(session: Session, catalog: Catalog, write: Write) -> Write:
+async def _with_current_table(session: Session, catalog: Catalog, write: Write) -> Write:
     table = await catalog.table(session, write.table.name, Need.READ)
     if table.id != write.table.id:
         raise not_found()
@@ -173,7 +182,7 @@ class _Transaction:
         """Until this time, the descriptions that the body's latest run has used are current."""
         self._looks_done = False
         """True if the latest run was cancelled, but is a retry whose results are already stored."""
-        self._counted: set[Key] = set()
+        self._reserved_keys: set[Key] = set()
         """The keys of the large items whose memory has been reserved."""
 
     async def run(self, session: Session) -> list[Written] | None:
@@ -212,7 +221,7 @@ class _Transaction:
         self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
         if inside.database.clock.monotonic_ms() >= self._current_until_ms:
             raise _OldDescription
-        guarding = trusted(inside)
+        guarding = privileged_session(inside)
         if self._guard is not None and await self._guard.stops(guarding):
             return None
         results = await self._decide(inside)
@@ -266,10 +275,10 @@ class _Transaction:
     async def _large_item(self, inside: Session, key: Key, found: GetResult) -> Item | None:
         """Reserve the memory for a large item, and decode it. Raises `Failed` if there is no room."""
         await wait_to_decode(inside, found)
-        if key not in self._counted:  # The body may run several times.
-            size = await inside.database.long_steps.run(measured(found.siblings[-1].value))
+        if key not in self._reserved_keys:  # The body may run several times.
+            size = await inside.database.long_steps.run(estimate_json_size(found.siblings[-1].value))
             inside.reserve(size.decoded_bytes)
-            self._counted.add(key)
+            self._reserved_keys.add(key)
             await inside.database.long_steps.wait()
         return decoded(found, ITEMS)
 
@@ -299,7 +308,7 @@ def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
         return write.item if write.kind == PUT else old if write.kind == CHECK else None
     if old is None and not write.creates:
         return None
-    new = updated(old or write.item, write.actions)
+    new = apply_actions(old or write.item, write.actions)
     if is_too_large(new) or (write.table.indexes and write.table.overflows_local_index(new)):
         raise invalid(TOO_LARGE)
     # Check only the changed attributes: an item that is older than an index may hold values that the index refuses.

@@ -62,7 +62,7 @@ async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
     if cursor and cursor[:1] != kind:
         raise Failed(WRONG_TYPE)
     read = _stream_part if kind == STREAM else _part
-    elements, cursor = await paged_reads.look(session, key, found, lambda members: read(members, cursor))
+    elements, cursor = await paged_reads.read_collection(session, key, found, lambda members: read(members, cursor))
     if not elements:
         return None
     (value,) = siblings_of(replace(found, collection=replace(found.collection, elements=elements)))
@@ -103,7 +103,7 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     key = (request.bucket, request.key)
     is_register = session.is_register(key)
     whole = await slices.stepped(session, as_typed_put(replace(request, context=None), session.now_ms(), is_register))
-    moved = (_moved(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
+    moved = (_shift_list_position(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
     changes = await slices.collected(session, moved)
     if not changes:
         return True
@@ -145,7 +145,7 @@ async def _read(session: Session, key: Key, kind: bytes, members_before: int) ->
 
     async def judged(found: GetResult) -> tuple[GetResult, bool]:
         collections.check_type(found, kind)
-        size = await paged_reads.look(session, key, found, len)
+        size = await paged_reads.read_collection(session, key, found, len)
         # Each part of a stream counts the head again, so the count may be up to twice too high.
         return found, (2 * size if kind == STREAM else size) >= members_before
 
@@ -166,7 +166,7 @@ async def _was_added(session: Session, whole: PutRequest, changes: list[Change])
     return present > 0 or not members
 
 
-def _moved(change: Change, places: int) -> Change:
+def _shift_list_position(change: Change, places: int) -> Change:
     if change.name[:1] != LIST:
         return change
     return replace(change, name=LIST + (int.from_bytes(change.name[1:], "big") + places).to_bytes(8, "big"))

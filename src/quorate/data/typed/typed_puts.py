@@ -42,7 +42,7 @@ _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
 """A value counts as large above either limit. The first part of an exported collection always is."""
 _CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
-_RACED: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
+_CHANGED_SINCE_ATTEMPT: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
 
 async def put(session: Session, request: PutRequest) -> PutResult:
@@ -65,7 +65,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
         write = replace(write, condition=IF_UNCHANGED, context=found.context)
     result = await session.put(write)
     if not result.done:
-        raise Failed(Failure("unknown", _RACED))
+        raise Failed(Failure("unknown", _CHANGED_SINCE_ATTEMPT))
     return result
 
 
@@ -167,7 +167,7 @@ async def _holds(session: Session, found: GetResult, write: PutRequest) -> bool:
 async def _members(session: Session, write: PutRequest) -> dict[bytes, object]:
     """Return the members that `write` assigns, with their values."""
     kind, members = write.changes[0].name, dict[bytes, object]()
-    await slices.converted(
+    await slices.convert_slices(
         session,
         list(write.changes[1:]),
         lambda part: members.update({one.name: one.value for one in part if one.name[:1] == kind}),

@@ -65,7 +65,7 @@ def siblings_of(result: GetResult) -> list[Sibling]:
 
 
 def as_sibling(collection: Collection) -> Divided[Sibling]:
-    assert not collection.is_paged, "`data.paged_reads.whole` reads its members"
+    assert not collection.is_paged, "`data.paged_reads.load_all_members` reads its members"
     elements = collection.elements
     kind, last = elements[0].name[:1], max(elements, key=attrgetter("time"))
     document: Any

@@ -69,7 +69,7 @@ class _Fold(Generic[V]):
                 result.pop(name, None)
 
 
-async def combined(
+async def combine_keys(
     session: Session,
     keys: Sequence[Key],
     kinds: bytes,
@@ -82,7 +82,7 @@ async def combined(
     fold = _Fold(operator, convert, aggregate)
     unread = [key for key in keys if key not in earlier]
     found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
-    earlier = {**earlier, **await _probed(session, keys, found, operator)}
+    earlier = {**earlier, **await _read_relevant_members(session, keys, found, operator)}
     _check_size([one for key, one in found.items() if key not in earlier])
     for place, key in enumerate(keys):
         if fold.since_pause > slices.ITEMS_PER_STEP:
@@ -103,7 +103,7 @@ async def combined(
     return items
 
 
-async def _probed(
+async def _read_relevant_members(
     session: Session, keys: Sequence[Key], found: dict[Key, GetResult], operator: Operator
 ) -> ReadEarlier:
     """Read from the large keys only those members that can affect the result.
@@ -137,7 +137,7 @@ async def _also_in(session: Session, found: GetResult, members: Members, part: E
     """Return the elements of a collection for the members in `part`, which may be of another type."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     names = [kind + name[1:] for name in dict.fromkeys([element.name for element in part])]
-    return tuple(chain.from_iterable(await elements.named_in(session, members, names)))
+    return tuple(chain.from_iterable(await elements.look_up_members_in(session, members, names)))
 
 
 def _count(found: GetResult) -> int:
@@ -212,7 +212,7 @@ class InPlace(Generic[V]):
             return None
         operator, edit, others = self.operator if self.others else Operator.UNION, in_place.Edit(), dict[bytes, V]()
         items = await self.of_others(Operator.UNION if operator is Operator.DIFFERENCE else operator)
-        await slices.converted(self.session, items, others.update)
+        await slices.convert_slices(self.session, items, others.update)
 
         def stays(own: Elements) -> bool:
             member = own[0].name[1:]
@@ -248,12 +248,12 @@ async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tu
 async def of_names(
     session: Session, keys: Sequence[Key], kinds: bytes, operator: Operator, earlier: ReadEarlier = NONE_READ
 ) -> list[bytes]:
-    """Combine the keys like `combined`, but return only the members' names."""
+    """Combine the keys like `combine_keys`, but return only the members' names."""
 
     def names_in(_: int, part: Elements) -> dict[bytes, None]:
         return {element.name[1:]: None for element in part}
 
-    items = await combined(session, keys, kinds, operator, names_in, lambda one, _: one, earlier)
+    items = await combine_keys(session, keys, kinds, operator, names_in, lambda one, _: one, earlier)
     return await slices.mapped(session, items, lambda part: [name for name, _ in part])
 
 

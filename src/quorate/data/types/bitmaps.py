@@ -121,10 +121,10 @@ async def _has_buckets_ttl(session: Session, key: Key) -> bool:
 
 
 def _number(value: bytes | bytearray, field: Field) -> int:
-    return _wrapped(_read(value, field.offset, field.width), field)
+    return _wrap_around(_read(value, field.offset, field.width), field)
 
 
-def _wrapped(number: int, field: Field) -> int:
+def _wrap_around(number: int, field: Field) -> int:
     half = 1 << field.width - 1 if field.signed else 0
     return (number + half) % (1 << field.width) - half
 
@@ -135,12 +135,12 @@ def _apply(value: bytearray, field: Field) -> int | None:
         return old
     # As in Redis, a negative number that is set in an unsigned field counts as a very large one.
     wanted = old + field.amount if field.action == "add" else field.amount if field.signed else field.amount % (1 << 64)
-    new = _wrapped(wanted, field)
+    new = _wrap_around(wanted, field)
     if new != wanted and field.overflow == "fail":
         return None
     if new != wanted and field.overflow == "saturate":
         most = (1 << field.width - field.signed) - 1
-        new = most if wanted > most else _wrapped(most + 1, field)
+        new = most if wanted > most else _wrap_around(most + 1, field)
     begin, end = field.offset // 8, field.end_byte
     flipped = (old ^ new) % (1 << field.width) << -(field.offset + field.width) % 8
     value[begin:end] = (int.from_bytes(value[begin:end]) ^ flipped).to_bytes(end - begin)

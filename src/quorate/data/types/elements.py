@@ -76,7 +76,7 @@ async def look(
     """
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
-    return await paged_reads.look(session, key, found, reader)
+    return await paged_reads.read_collection(session, key, found, reader)
 
 
 async def members_of(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
@@ -123,11 +123,11 @@ async def named(
     found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
     check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:
-        return await paged_reads.look(session, key, found, lambda stored: stored.all_named(names))
-    return await named_in(session, paged_reads.members_in(session, key, found), names)
+        return await paged_reads.read_collection(session, key, found, lambda stored: stored.all_named(names))
+    return await look_up_members_in(session, paged_reads.members_in(session, key, found), names)
 
 
-async def named_in(session: Session, found: Members, names: Sequence[bytes]) -> list[Elements]:
+async def look_up_members_in(session: Session, found: Members, names: Sequence[bytes]) -> list[Elements]:
     """Look up `names`, which include the type's byte, in a collection that is open already."""
     return await _look_up(session, found, len(names), lambda begin, end: found.all_named(names[begin:end]))
 
@@ -163,7 +163,9 @@ async def random_members(
         raise CallerError(TOO_MUCH)
     places = await slices.collected(session, _random_places(seed, size, count))
     # Read in sorted order, so that each page is loaded only once.
-    ordered: list[int] = await slices.in_order(session, places.copy() if count > 0 else list(dict.fromkeys(places)))
+    ordered: list[int] = await slices.sort_in_steps(
+        session, places.copy() if count > 0 else list(dict.fromkeys(places))
+    )
     chosen: dict[int, Member] = {}
 
     def read(begin: int, end: int) -> list[Elements]:
@@ -171,7 +173,7 @@ async def random_members(
         chosen.update({at: (elements[0].name[1:], value_of(elements)) for at, elements in part.items()})
         return list(part.values())
 
-    await slices.converted(session, await _look_up(session, found, len(ordered), read), len)
+    await slices.convert_slices(session, await _look_up(session, found, len(ordered), read), len)
     return await slices.mapped(session, places, partial(map, chosen.pop if count > 0 else chosen.__getitem__))
 
 

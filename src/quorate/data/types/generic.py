@@ -55,7 +55,7 @@ async def delete(session: Session, keys: Sequence[Key]) -> int:
     """Delete keys, and return how many of them existed."""
     if len(keys) > ISOLATED_KEYS_MAX and session.workspace is None:
         distinct: dict[Key, None] = {}
-        await slices.converted(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))
+        await slices.convert_slices(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))
         keys = list(distinct)
         if len(keys) > ISOLATED_KEYS_MAX:  # They are too many for a transaction, or to prepare in one step.
             require_writable(session.store, keys)
@@ -162,11 +162,11 @@ async def _copy(session: Session, source: Key, target: Key, overwrite: bool, cop
         return None if copied is None else await _adopt(session, source, found, target, overwrite, builder, copied)
     found = await paged_reads.as_one_value(session, source, found)
     if overwrite or session.is_register(target):
-        request = _copied(session, source, found, target)
+        request = _copy_request(session, source, found, target)
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
     session.hold(size_of(found))
     there = await session.get_before_write(target)
-    return not there.found and await create(session, _copied(session, source, found, target, there.context))
+    return not there.found and await create(session, _copy_request(session, source, found, target, there.context))
 
 
 async def create(session: Session, request: PutRequest) -> bool:
@@ -218,12 +218,12 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
         return done
     found = await paged_reads.as_one_value(session, source, found)
     first, *others = _each_sibling(session, found, target)
-    request = replace(_copied(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
+    request = replace(_copy_request(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
         return False
     session.progress = "only some siblings were copied, and the source key still has all of them"
     for other in others:
-        await session.put(_copied(session, source, other, target, EMPTY_CONTEXT))
+        await session.put(_copy_request(session, source, other, target, EMPTY_CONTEXT))
     if session.workspace:
         await session.put(PutRequest(*source, changes=DELETE))
     else:
@@ -254,7 +254,9 @@ def _expiry_in(session: Session, source: Key, found: GetResult, target: Key) -> 
     return expiry_ms
 
 
-def _copied(session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None) -> PutRequest:
+def _copy_request(
+    session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None
+) -> PutRequest:
     """Build the put that copies `found` to the target. It replaces everything there, or only the versions `seen`."""
     expiry_ms = _expiry_in(session, source, found, target)
     if found.collection is None:

@@ -17,7 +17,7 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements, sorted_sets
-from quorate.data.types.sorted_sets import ranked
+from quorate.data.types.sorted_sets import as_sorted_set
 from quorate.values.collections.members import Members
 from quorate.values.collections.sorted_sets import Entry, Place
 from quorate.values.elements.elements import SORTED_SET, value_of
@@ -63,7 +63,7 @@ class Hit(NamedTuple):
 
 
 def geohash(point: Point, latitude_max: float = LATITUDE_MAX) -> int:
-    return _interleaved(_index(point.longitude, LONGITUDE_MAX), _index(point.latitude, latitude_max))
+    return _interleave_bits(_index(point.longitude, LONGITUDE_MAX), _index(point.latitude, latitude_max))
 
 
 def point_of(score: float) -> Point:
@@ -94,7 +94,7 @@ def _middle(index: int, most: float) -> float:
     return min(most, (low + high) / 2)
 
 
-def _interleaved(column: int, row: int) -> int:
+def _interleave_bits(column: int, row: int) -> int:
     return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
 
 
@@ -110,7 +110,9 @@ def _ranges(center: Point, width: float, height: float) -> list[tuple[int, int]]
     last = 1 << _BITS - shift
     columns = [column % last for column in range(left >> shift, (right >> shift) + 1)]
     columns += [last] * (0 in columns)  # Longitude 180 has a column of its own.
-    squares = {_interleaved(column, row) for column in columns for row in range(bottom >> shift, (top >> shift) + 1)}
+    squares = {
+        _interleave_bits(column, row) for column in columns for row in range(bottom >> shift, (top >> shift) + 1)
+    }
     return [(square << 2 * shift, square + 1 << 2 * shift) for square in sorted(squares)]
 
 
@@ -135,13 +137,13 @@ async def search(session: Session, key: Key, how: Search) -> list[Hit]:
     if not members:
         return []
     if isinstance(center, bytes):
-        (found,) = await elements.named_in(session, members, [SORTED_SET + center])
+        (found,) = await elements.look_up_members_in(session, members, [SORTED_SET + center])
         if not found:
             raise CallerError("could not decode requested zset member")
         center = point_of(cast(float, value_of(found)))
     ranges = _ranges(center, how.width, how.width if how.height is None else how.height)
     find = _read_squares if how.limit is None or how.stops_early else _read_best_squares
-    hits = await slices.in_order(session, await find(session, members, how, center, ranges))
+    hits = await slices.sort_in_steps(session, await find(session, members, how, center, ranges))
     return (hits[::-1] if how.descending else hits)[: how.limit]
 
 
@@ -163,7 +165,7 @@ async def _read_squares(
             squares.append(square._replace(offset=square.offset + square.limit, limit=2 * square.limit))
         if len(entries) > _MEASURED_PER_STEP // 4:
             await session.pause()
-        for part in await slices.converted(session, entries, partial(_hits, how, center), _MEASURED_PER_STEP):
+        for part in await slices.convert_slices(session, entries, partial(_hits, how, center), _MEASURED_PER_STEP):
             hits += part
     return hits
 
@@ -173,7 +175,7 @@ async def _read_best_squares(
 ) -> list[Hit]:
     """Return hits that include the nearest `how.limit`, or the farthest, by a best-first search of the quadtree."""
     assert how.limit is not None
-    hits, scores, visited = list[Hit](), ranked(members), 0
+    hits, scores, visited = list[Hit](), as_sorted_set(members), 0
     queue: list[tuple[float, int, int]] = []  # Squares, by the lowest cost of a member: its distance, negated for DESC.
     best: list[float] = []  # The lowest costs so far, negated, so that the heap begins with the highest.
     while True:

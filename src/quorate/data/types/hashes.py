@@ -47,7 +47,7 @@ async def with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Field
     def take(part: list[Elements]) -> None:
         found.update({one[0].name[1:]: Field(cast(bytes, value_of(one)), ttls.expiry_of(one)) for one in part if one})
 
-    await slices.converted(session, await elements.named(session, key, HASH, names), take)
+    await slices.convert_slices(session, await elements.named(session, key, HASH, names), take)
     return found
 
 

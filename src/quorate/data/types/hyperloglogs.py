@@ -17,13 +17,13 @@ from quorate.values.elements.elements import HYPERLOGLOG, greatest_bytes, value_
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
     """Add elements. Returns True if the key is new, or its estimate may have changed."""
-    sketches = await slices.converted(session, elements.copy(), registers_of)
+    sketches = await slices.convert_slices(session, elements.copy(), registers_of)
     return await _raise(session, key, sketches[0] if len(sketches) == 1 else greatest_bytes(sketches))
 
 
 async def count(session: Session, keys: Sequence[Key]) -> int:
     """Estimate the number of distinct elements in the union of these keys."""
-    return estimate(_merged(await elements.get_all(session, keys, HYPERLOGLOG)))
+    return estimate(_merge_registers(await elements.get_all(session, keys, HYPERLOGLOG)))
 
 
 async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
@@ -32,7 +32,9 @@ async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
     async def store(session: Session) -> None:
         found = await elements.get_all(session, keys, HYPERLOGLOG)
         # Writing the target's own elements again would undo a concurrent DEL.
-        await _raise(session, target, _merged([one for key, one in zip(keys, found, strict=True) if key != target]))
+        await _raise(
+            session, target, _merge_registers([one for key, one in zip(keys, found, strict=True) if key != target])
+        )
 
     await atomically_if_possible(session, keys, store)
 
@@ -41,6 +43,6 @@ async def _raise(session: Session, key: Key, registers: bytes) -> bool:
     return 1 in await elements.change(session, key, [Change(RAISE, HYPERLOGLOG, registers)])
 
 
-def _merged(found: list[GetResult]) -> bytes:
+def _merge_registers(found: list[GetResult]) -> bytes:
     sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]  # Never paged.
     return greatest_bytes([bytes(REGISTERS), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])

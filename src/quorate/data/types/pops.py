@@ -29,7 +29,7 @@ Rescore = Callable[[T, bytes], T]
 """Updates a result with the score that its member had at removal, which may have changed since the read."""
 
 ATTEMPTS_MAX: Final = 100
-_MISSED: Final = Failure("overloaded", "other clients popped the chosen members first; try again", [], 10)
+_POPPED_BY_OTHERS: Final = Failure("overloaded", "other clients popped the chosen members first; try again", [], 10)
 
 
 async def take(
@@ -50,7 +50,7 @@ async def take(
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
                 return _results(chosen, rescore, removed)
-        raise Failed(_MISSED)
+        raise Failed(_POPPED_BY_OTHERS)
 
     return await atomically_if_possible(session, [key], attempts)
 
@@ -76,7 +76,7 @@ async def take_many(
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
                 return await slices.mapped(session, removed, partial(_results, chosen, rescore))
-        raise Failed(_MISSED)
+        raise Failed(_POPPED_BY_OTHERS)
 
     return await atomically_if_possible(session, [key], attempts)
 

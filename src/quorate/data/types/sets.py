@@ -76,12 +76,12 @@ async def store_combined(session: Session, target: Key, keys: Sequence[Key], ope
         return await in_place.store(session, target, SET, SET, _InPlace(session, target, keys, operator))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
-        return await elements.replace(session, target, SET, await _combined(session, keys, operator, earlier))
+        return await elements.replace(session, target, SET, await _combine_sets(session, keys, operator, earlier))
 
     return await algebra.store(session, target, keys, SET, store)
 
 
-async def _combined(
+async def _combine_sets(
     session: Session, keys: Sequence[Key], operator: algebra.Operator, earlier: algebra.ReadEarlier
 ) -> list[elements.Member]:
     names = await algebra.of_names(session, keys, SET, operator, earlier)
@@ -90,10 +90,10 @@ async def _combined(
 
 class _InPlace(algebra.InPlace[ElementValue]):
     async def of_others(self, operator: algebra.Operator) -> list[elements.Member]:
-        return await _combined(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
+        return await _combine_sets(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
 
     async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
-        return await _combined(self.session, self.keys, self.operator, earlier)
+        return await _combine_sets(self.session, self.keys, self.operator, earlier)
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: ElementValue) -> None:
         # Add it even if the target has it, since the target may expire before the write.

@@ -44,9 +44,9 @@ from quorate.values.pages.layout import SCORE_BYTES
 T = TypeVar("T")
 
 
-async def look(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
+async def read_sorted_set(session: Session, key: Key, reader: Callable[[SortedSet], T]) -> T:
     """Read a sorted set, and apply `reader` to it. `reader` may run several times."""
-    return await elements.look(session, key, SORTED_SET, lambda found: reader(ranked(found)))
+    return await elements.look(session, key, SORTED_SET, lambda found: reader(as_sorted_set(found)))
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
@@ -67,10 +67,10 @@ async def rank(session: Session, key: Key, member: bytes, reverse: bool) -> tupl
             return None
         return len(found) - 1 - place if reverse else place, score
 
-    return await look(session, key, reader)
+    return await read_sorted_set(session, key, reader)
 
 
-def ranked(found: Members) -> SortedSet:
+def as_sorted_set(found: Members) -> SortedSet:
     return PagedSortedSet(found) if isinstance(found, PagedMembers) else SortedSet(found.elements)
 
 
@@ -100,7 +100,7 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
         return await pops.take_many(session, key, count, choose_many, _with_score)
 
     def choose(found: Members, taken: Set[bytes]) -> dict[bytes, Entry]:
-        entries = ByRank(0, count + len(taken) - 1, highest).of(ranked(found)) if count else []
+        entries = ByRank(0, count + len(taken) - 1, highest).of(as_sorted_set(found)) if count else []
         free = [entry for entry in entries if SORTED_SET + entry[1] not in taken]
         return {SORTED_SET + entry[1]: entry for entry in free[:count]}
 
@@ -170,7 +170,7 @@ async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool =
 
 async def entries_of(session: Session, members: Members, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Read a range like `entries_in`, from a sorted set that is open already."""
-    found = ranked(members)
+    found = as_sorted_set(members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
         raise CallerError(f"one command changes at most {ELEMENTS_MAX} members; use several smaller ranges")
@@ -193,7 +193,7 @@ async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     # Outside a transaction, a rewrite would remove what other clients have added since the read.
     if session.workspace is not None:
         members = await elements.members_of(session, key, SORTED_SET)
-        found = ranked(members)
+        found = as_sorted_set(members)
         span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
         if paged_reads.is_cheaper_to_rewrite(len(span), size):
             spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()
@@ -242,7 +242,7 @@ class _RangeInPlace(NamedTuple):
 
     async def edit(self, found: GetResult) -> in_place.Edit:
         edit, kept = in_place.Edit(), dict[bytes, ElementValue]()
-        await slices.converted(self.session, await self.result(found), kept.update)
+        await slices.convert_slices(self.session, await self.result(found), kept.update)
         await edit.visit(self.session, self.key, found, lambda own: own[0].name[1:] in kept)
         return edit
 
@@ -267,13 +267,15 @@ class Combination(NamedTuple):
     aggregate: Aggregate = total
 
 
-async def combined(session: Session, how: Combination, earlier: algebra.ReadEarlier = algebra.NONE_READ) -> list[Entry]:
+async def combine_sorted_sets(
+    session: Session, how: Combination, earlier: algebra.ReadEarlier = algebra.NONE_READ
+) -> list[Entry]:
     """Combine sorted sets, and return the entries in no particular order."""
 
     def weighted(place: int, part: Elements) -> dict[bytes, float]:
         return {member: rescoring.number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
 
-    result = await algebra.combined(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
+    result = await algebra.combine_keys(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
     return await slices.mapped(session, result, lambda part: [(score, member) for member, score in part])
 
 
@@ -283,7 +285,7 @@ async def store_combined(session: Session, target: Key, how: Combination) -> int
         return await in_place.store(session, target, SORTED_SET, COMBINABLE, _InPlace(session, target, how))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
-        return await replace(session, target, await combined(session, how, earlier))
+        return await replace(session, target, await combine_sorted_sets(session, how, earlier))
 
     return await algebra.store(session, target, how.keys, COMBINABLE, store)
 
@@ -294,16 +296,20 @@ class _InPlace(algebra.InPlace[float]):
 
     def __init__(self, session: Session, target: Key, how: Combination) -> None:
         super().__init__(session, target, how.keys, how.operator)
-        self._how = how
+        self._combination = how
         self._weights = [weight for key, weight in zip(how.keys, how.weights, strict=True) if key == target]
 
     async def of_others(self, operator: algebra.Operator) -> list[tuple[bytes, float]]:
-        keys, weights = [self.keys[at] for at in self.others], [self._how.weights[at] for at in self.others]
-        entries = await combined(self.session, Combination(keys, weights, operator, self._how.aggregate))
+        keys, weights = [self.keys[at] for at in self.others], [self._combination.weights[at] for at in self.others]
+        entries = await combine_sorted_sets(
+            self.session, Combination(keys, weights, operator, self._combination.aggregate)
+        )
         return await slices.mapped(self.session, entries, lambda part: [(member, score) for score, member in part])
 
     async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
-        return await slices.mapped(self.session, await combined(self.session, self._how, earlier), _members)
+        return await slices.mapped(
+            self.session, await combine_sorted_sets(self.session, self._combination, earlier), _members
+        )
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
         return await super().edit(found) if len(self._weights) == 1 else None
@@ -314,7 +320,7 @@ class _InPlace(algebra.InPlace[float]):
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: float) -> None:
         conditions = IF_PRESENT if self.operator is algebra.Operator.INTERSECTION else ALWAYS
-        name, weight, aggregate = SORTED_SET + member, self._weights[0], self._how.aggregate
+        name, weight, aggregate = SORTED_SET + member, self._weights[0], self._combination.aggregate
         if weight != 1.0 or (aggregate is total and own and not _can_add(own, value)):
             edit.add(Change(RESCORE, name, rescoring.encode(weight, aggregate, value), conditions))
         elif aggregate is not total:

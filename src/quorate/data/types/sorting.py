@@ -45,7 +45,7 @@ class Sort(NamedTuple):
 
 async def read(session: Session, key: Key, how: Sort) -> list[bytes | None]:
     """Return the sorted members, or the values that `how.get` selects for them."""
-    return await _isolated(session, [key], how, lambda inside: _result(inside, key, how))
+    return await _run_isolated(session, [key], how, lambda inside: _result(inside, key, how))
 
 
 async def store(session: Session, target: Key, source: Key, how: Sort) -> int:
@@ -57,11 +57,11 @@ async def store(session: Session, target: Key, source: Key, how: Sort) -> int:
 
     lists.require_order(session, [target])
     return await (
-        atomically(session, [target], body) if target == source else _isolated(session, [target, source], how, body)
+        atomically(session, [target], body) if target == source else _run_isolated(session, [target, source], how, body)
     )
 
 
-async def _isolated(session: Session, keys: list[Key], how: Sort, body: Callable[[Session], Operation[T]]) -> T:
+async def _run_isolated(session: Session, keys: list[Key], how: Sort, body: Callable[[Session], Operation[T]]) -> T:
     """Run `body` as a transaction if the keys and the patterns are all in `conflicts=none` buckets."""
     patterns = [how.key_of(pattern) for pattern in (how.by or b"", *how.get) if b"*" in pattern]
     return await (atomically_if_possible(session, keys, body) if session.spans(patterns) else body(session))
@@ -74,7 +74,7 @@ async def _result(session: Session, key: Key, how: Sort) -> list[bytes | None]:
         members = await _members(session, key, sorted_sets.ByRank(first, last, how.descending))
         members = members if how.limit else []
     else:
-        members = await _sorted(session, await _members(session, key, sorted_sets.ByRank(0, -1)), how)
+        members = await _sort_members(session, await _members(session, key, sorted_sets.ByRank(0, -1)), how)
         members = (members[::-1] if how.descending else members)[first : None if how.limit < 0 else first + how.limit]
     return await _values(session, members, how.get, how) if how.get else [*members]
 
@@ -97,13 +97,15 @@ async def _members(session: Session, key: Key, chosen: sorted_sets.ByRank) -> li
     return result[::-1] if chosen.reverse else result
 
 
-async def _sorted(session: Session, members: list[bytes], how: Sort) -> list[bytes]:
+async def _sort_members(session: Session, members: list[bytes], how: Sort) -> list[bytes]:
     def ranked(weight: bytes | None) -> object:
         return (weight is not None, weight) if how.alphabetical else _number(weight)
 
     weights: Sequence[bytes | None] = members if how.by is None else await _values(session, members, [how.by], how)
     pairs = await slices.collected(session, zip(map(ranked, weights), members, strict=True))
-    return await slices.mapped(session, await slices.in_order(session, pairs), lambda part: [one for _, one in part])
+    return await slices.mapped(
+        session, await slices.sort_in_steps(session, pairs), lambda part: [one for _, one in part]
+    )
 
 
 def _number(text: bytes | None) -> float:
@@ -120,7 +122,7 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
     """Return the value that each pattern selects for the first member, then for the second, and so on."""
     if len(members) * len(patterns) > ELEMENTS_MAX:
         raise CallerError(f"SORT looks up at most {ELEMENTS_MAX} values; use LIMIT, or keep a sorted set")
-    places = (_place(session, pattern, member, how) for member in members for pattern in patterns)
+    places = (_resolve_pattern(session, pattern, member, how) for member in members for pattern in patterns)
     wanted = await slices.collected(session, places, _READ_PER_STEP)
     if session.workspace is not None:
         keys = [one[0] for one in wanted if isinstance(one, tuple)]
@@ -147,7 +149,7 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
     return found
 
 
-def _place(session: Session, pattern: bytes, member: bytes, how: Sort) -> tuple[Key, bytes] | bytes | None:
+def _resolve_pattern(session: Session, pattern: bytes, member: bytes, how: Sort) -> tuple[Key, bytes] | bytes | None:
     """Return the key and the field (empty for a string) that a pattern selects, or its value if that needs no read."""
     before, star, after = pattern.partition(b"*")
     if not star:

@@ -58,8 +58,12 @@ class Draft(msgspec.Struct, frozen=True):
             return replace(found, collection=replace(found.collection, elements=self.element_list.as_tuple()))
         return found
 
-    def whole(self) -> Record | None:
-        return self.record if self.element_list is None or self.record is None else self.element_list.whole(self.record)
+    def full_record(self) -> Record | None:
+        return (
+            self.record
+            if self.element_list is None or self.record is None
+            else self.element_list.full_record(self.record)
+        )
 
 
 def draft_of(found: GetResult, now_ms: int) -> Draft:
@@ -68,7 +72,7 @@ def draft_of(found: GetResult, now_ms: int) -> Draft:
     return Draft(record, replaced=record is None or not lives(record, now_ms))
 
 
-def recorded(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
+def next_draft(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
     """Return the draft that follows `draft` after `request` has changed the key to `record`."""
     if record is None or not lives(record, now_ms):
         return Draft(record, written=True, replaced=True)
@@ -97,28 +101,28 @@ def put_of(
     `may_adopt` means that the put will be the primary, and so may adopt a tree of pages. Raises `PagesMissing`, or
     `CallerError` if one put cannot hold the changes.
     """
-    after = got(draft.whole(), 0, now_ms)
+    after = got(draft.full_record(), 0, now_ms)
     if not after.found:
         return PutRequest(*key, changes=DELETE) if found.found else None
     expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
     if len(done) > CHANGES_PER_STEP_MAX:
         yield
         if (yield from _are_plain(done)):  # Plain changes are sent as they are, without lookups.
-            return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiring(expiry_ms)))
+            return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
         yield
     if not draft.replaced:
         changes = yield from _edits(done, _members(found, pages), _members(after, pages))
         if changes is not None:
-            return PutRequest(*key, changes=(*changes, *_expiring(expiry_ms)))
+            return PutRequest(*key, changes=(*changes, *_expiry_changes(expiry_ms)))
         if expiry_ms == BUCKET:
             expiry_ms = found.own_expiry_ms
     if after.collection is None:
         string = after.siblings[-1]
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
     if may_adopt and draft.replaced and len(done) == 1 and done[0].action == ADOPT:
-        return PutRequest(*key, changes=(*DELETE, *done, *_expiring(expiry_ms)))
+        return PutRequest(*key, changes=(*DELETE, *done, *_expiry_changes(expiry_ms)))
     assigned = yield from _assignments(_members(after, pages))
-    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiring(expiry_ms)))
+    return PutRequest(*key, changes=(*DELETE, *assigned, *_expiry_changes(expiry_ms)))
 
 
 def _assignments(members: Members) -> Divided[list[Change]]:
@@ -200,5 +204,5 @@ def _element_change(found: Elements, name: bytes) -> Change:
     return next(assignments(found)) if found else Change(REMOVE, name)
 
 
-def _expiring(expiry_ms: int) -> tuple[Change, ...]:
+def _expiry_changes(expiry_ms: int) -> tuple[Change, ...]:
     return () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)

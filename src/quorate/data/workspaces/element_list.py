@@ -45,12 +45,12 @@ class ElementList:
         self.elements = list(self._tuple)
         self._bytes = _size_of(self.elements)
         self._names: list[bytes] = []
-        self._replaced: list[Elements] = []
+        self._replaced_elements: list[Elements] = []
         """The elements that each edit replaced, for `rewind`. Parallel to `_names`, as pairs would be slow to free."""
 
     @property
     def edits(self) -> int:
-        return len(self._replaced)
+        return len(self._replaced_elements)
 
     def can_edit(self, request: PutRequest, names: Set[bytes]) -> bool:
         """False if the put could empty the collection or exceed a limit. Only the whole record shows that exactly."""
@@ -67,19 +67,19 @@ class ElementList:
 
     def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
         for name in sorted(names):
-            self._replaced.append(self._replace(name, elements_of(partial_record.elements, name)))
+            self._replaced_elements.append(self._replace(name, elements_of(partial_record.elements, name)))
             self._names.append(name)
 
     def rewind(self, edits: int) -> None:
-        while len(self._replaced) > edits:
-            self._replace(self._names.pop(), self._replaced.pop())
+        while len(self._replaced_elements) > edits:
+            self._replace(self._names.pop(), self._replaced_elements.pop())
 
     def as_tuple(self) -> Elements:
         if self._tuple is None:
             self._tuple = tuple(self.elements)
         return self._tuple
 
-    def whole(self, partial_record: Record) -> Record:
+    def full_record(self, partial_record: Record) -> Record:
         return _with_values(partial_record, self.as_tuple())
 
     def _span(self, name: bytes) -> slice:

@@ -19,7 +19,7 @@ from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.workspaces.drafts import Draft, draft_of, put_of, recorded
+from quorate.data.workspaces.drafts import Draft, draft_of, next_draft, put_of
 from quorate.data.workspaces.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -200,24 +200,24 @@ class Workspace:
         if draft is not None and draft.element_list is not None and len(draft.element_list.elements) > PAGE_FANOUT**2:
             names = edited_names(request)
             if names and (is_long(request.changes) or not draft.element_list.can_edit(request, names)):
-                yield from self._paging(key, draft)
+                yield from self._page_in_steps(key, draft)
         if is_long(request.changes):
-            yield from self._precomputing(request)
+            yield from self._precompute_in_steps(request)
 
-    def _paging(self, key: Key, draft: Draft) -> Divided[None]:
-        record = draft.whole()
+    def _page_in_steps(self, key: Key, draft: Draft) -> Divided[None]:
+        record = draft.full_record()
         if record is not None:
             values = value_elements(record.elements)
             top = yield from built_in_steps(self.pages(*key), values, PAGE_FANOUT)
             paged = Record(record.clock, record.siblings, joined(record.elements[: -len(values)], [top]))
             self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
-    def _precomputing(self, request: PutRequest) -> Iterator[object]:
+    def _precompute_in_steps(self, request: PutRequest) -> Iterator[object]:
         """Compute a long write incrementally (`values.collections.long_writes`). The next put must be that request."""
         key = (request.bucket, request.key)
         if isinstance(self.apply(GetRequest(*key)), Failure):
             return
-        record, pages = self._drafts[key].whole(), self.pages(*key)
+        record, pages = self._drafts[key].full_record(), self.pages(*key)
         rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, linear=True)
         incremental = IncrementalWrite(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
         with suppress(StorageError):  # The put meets the same error, and reports it.
@@ -347,7 +347,7 @@ class Workspace:
         if names is not None and record is not None and elements is not None and elements.can_edit(request, names):
             record = elements.partial_record(record, names)
         else:
-            record, elements = before.whole(), None
+            record, elements = before.full_record(), None
         value = self._value_of(request, record, may_page=elements is None and bool(request.changes))
         result = value.apply(request)
         value.pages.incremental = None
@@ -364,7 +364,7 @@ class Workspace:
         if elements is not None and names is not None and value.record is not None:
             elements.take_edits(value.record, names)
         draft = replace(before, element_list=elements, edits=0 if elements is None else elements.edits)
-        self._drafts[key] = recorded(draft, request, value.record, self._now_ms)
+        self._drafts[key] = next_draft(draft, request, value.record, self._now_ms)
         if len(value.pages.made) > self._made_max:
             self._forget_replaced_pages(key)
         return result

@@ -90,7 +90,7 @@ def ask(
     gather.send(dict.fromkeys(asked, question(gather.id)))
 
 
-def numbered(question: PeerMessage, number: int) -> PeerMessage:
+def with_request_id(question: PeerMessage, number: int) -> PeerMessage:
     """Return a prepared `question` with the request id `number`."""
     return replace(question, id=number)
 

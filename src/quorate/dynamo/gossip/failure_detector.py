@@ -117,13 +117,13 @@ class FailureDetector:
         state = self._peers[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""
-        self._drop_opinions(peer)
+        self._reset_peer_state(peer)
 
     def on_disconnected(self, peer: int, now_ms: float) -> None:
         state = self._of(peer, now_ms)
         state.connected = state.suspected = False
         state.reason = "connection lost"
-        self._drop_opinions(peer)
+        self._reset_peer_state(peer)
 
     def forget(self, peer: int) -> None:
         """Discard all state of a peer that has left the cluster."""
@@ -131,9 +131,9 @@ class FailureDetector:
         self.bootstrapping.pop(peer, None)
         self.distant.pop(peer, None)
         self.farther.pop(peer, None)
-        self._drop_opinions(peer)
+        self._reset_peer_state(peer)
 
-    def _drop_opinions(self, peer: int) -> None:
+    def _reset_peer_state(self, peer: int) -> None:
         self.suspects.pop(peer, None)
         self.slow.pop(peer, None)
         self._silence.forget(peer)
@@ -250,7 +250,7 @@ class FailureDetector:
                 farther[peer] = group
         return farther
 
-    def judge_silence(self, quiet_ms: Mapping[int, float], now_ms: float) -> list[int]:
+    def update_silent_peers(self, quiet_ms: Mapping[int, float], now_ms: float) -> list[int]:
         """Update `silent`, and return the peers that have newly fallen silent.
 
         `quiet_ms` says how long each peer has owed an answer without sending anything. Former members are ignored.
@@ -263,7 +263,7 @@ class FailureDetector:
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
             far.clear()  # One near peer cannot show whether this node's own network works, so count far peers too.
-        return self._silence.judge(judged_ms, usual_ms, others - len(far), now_ms, far)
+        return self._silence.update(judged_ms, usual_ms, others - len(far), now_ms, far)
 
     def on_own_stall(self, now_ms: float) -> None:
         """Note that this node was stalled until `now_ms`. Timeouts of requests sent before then are ignored."""

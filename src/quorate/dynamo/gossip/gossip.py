@@ -126,7 +126,7 @@ class GossipStates(PeerMessage, frozen=True, tag=41):
 GossipMessage = GossipSyn | GossipDigest | GossipStates
 
 
-class Heard(msgspec.Struct, frozen=True):
+class GossipResult(msgspec.Struct, frozen=True):
     answer: GossipMessage | None = None
     """The message to send back, if any."""
     ring_newer: bool = False
@@ -230,7 +230,7 @@ class StateTable:
         """The hashes of all groups, in the format of `GossipSyn.sums`."""
         return _SUMS.pack(*self._sums)
 
-    def differing(self, sums: bytes) -> int:
+    def differing_groups(self, sums: bytes) -> int:
         """Return a bit for each group whose hash here differs from the one in `sums`."""
         pairs = zip(self._sums, _SUMS.unpack(sums), strict=True)
         return sum(1 << group for group, (ours, theirs) in enumerate(pairs) if ours != theirs)
@@ -300,10 +300,10 @@ class Gossip:
         generation, sequence = self.own.generation, self.own.sequence + 1
         if sequence > SEQUENCE_MAX:
             generation, sequence = generation + 1, 0
-        self._become(MemberState(self.own.number, self.own.id, generation, sequence, facts))
+        self._set_own_state(MemberState(self.own.number, self.own.id, generation, sequence, facts))
         return True
 
-    def _become(self, own: MemberState) -> None:
+    def _set_own_state(self, own: MemberState) -> None:
         self._own_encoded = encode_state(own)
         self.own = own
         if self._is_member:
@@ -320,22 +320,22 @@ class Gossip:
             return None
         return peers[rng.below(len(peers))], GossipSyn(self.ring, self.table.sums)
 
-    def receive(self, message: GossipMessage, generation_max: int = GENERATION_MAX) -> Heard:
+    def receive(self, message: GossipMessage, generation_max: int = GENERATION_MAX) -> GossipResult:
         """Handle a message. Raises `PeerError` if it is larger than any node would send.
 
         States with a generation above `generation_max` are ignored, because no working clock could have produced them.
         """
         newer = message.ring > self.ring
         if isinstance(message, GossipSyn):
-            return Heard(self._answer_syn(message), newer)
+            return GossipResult(self._answer_syn(message), newer)
         if isinstance(message, GossipDigest):
-            return Heard(self._answer_digest(message), newer)
+            return GossipResult(self._answer_digest(message), newer)
         return self._take_states(message, newer, generation_max)
 
     def _answer_syn(self, syn: GossipSyn) -> GossipDigest | None:
         if len(syn.sums) != _SUMS.size:
             raise PeerError(f"a gossip syn has {len(syn.sums)} bytes of sums where {_SUMS.size} belong")
-        groups = self.table.differing(syn.sums)
+        groups = self.table.differing_groups(syn.sums)
         if groups == 0 and syn.ring >= self.ring:
             return None
         return GossipDigest(self.ring, groups, self.table.digest(groups))
@@ -363,7 +363,7 @@ class Gossip:
             self._sent_last = number
         return states
 
-    def _take_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> Heard:
+    def _take_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> GossipResult:
         if sum(map(len, message.states)) > STATES_BYTES_MAX or len(message.states) > MEMBERS_MAX:
             raise PeerError(f"gossip brought states of more than {STATES_BYTES_MAX} bytes, or more than {MEMBERS_MAX}")
         if len(message.wanted) > MEMBERS_MAX:
@@ -380,7 +380,7 @@ class Gossip:
                 changed.append(state.number)
         wanted = self._page(sorted({*message.wanted, *([self.own.number] if refuted else [])}))
         answer = GossipStates(self.ring, wanted, []) if wanted else None
-        return Heard(answer, ring_newer, tuple(changed), refuted, ignored)
+        return GossipResult(answer, ring_newer, tuple(changed), refuted, ignored)
 
     def _refute(self, encoded: bytes, state: MemberState) -> bool:
         """Handle a peer's copy of this node's own state. If the copy is newer, raise the generation and return True."""
@@ -390,5 +390,5 @@ class Gossip:
         if state.generation == GENERATION_MAX:
             # Ignore the state: no generation could supersede it, and this node cannot have written it.
             return False
-        self._become(MemberState(own.number, own.id, state.generation + 1, 0, own.facts))
+        self._set_own_state(MemberState(own.number, own.id, state.generation + 1, 0, own.facts))
         return True

@@ -168,13 +168,13 @@ class Peers:
         if late_ms > LATE_MS:
             return
         asked_ms: dict[int, float] = {}
-        for operation in islice(self.requests.aged(), OPERATIONS_CHECKED_MAX):
+        for operation in islice(self.requests.aged_operations(), OPERATIONS_CHECKED_MAX):
             for member, when_ms in operation.owed():
                 if when_ms < asked_ms.get(member, now_ms - SILENT_MS):
                     asked_ms[member] = when_ms
         heard_ms = self._ports.transport.heard_ms
         quiet_ms = {member: now_ms - max(when_ms, heard_ms(member)) for member, when_ms in asked_ms.items()}
-        for member in self.detector.judge_silence(quiet_ms, now_ms):
+        for member in self.detector.update_silent_peers(quiet_ms, now_ms):
             self._ports.count("peers_silent")
             for operation in self.requests.operations(list(self.requests.pending)):
                 operation.on_silent(member)

@@ -4,7 +4,7 @@ The failure detector suspects a peer only after requests time out, which takes a
 would wait for the stopped peer. A peer is *silent* sooner: when it owes an answer and sends no bytes at all. Reads then
 go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in a short pause.
 
-- The silence must last `SILENT_MS`, and `TIMES_USUAL` times the peer's usual latency. The network round trip to a
+- The silence must last `SILENT_MS`, and `SILENCE_FACTOR` times the peer's usual latency. The network round trip to a
   distant peer is subtracted first.
 - If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
 - A peer that responds again is avoided for as long as its silence lasted, up to `ASIDE_MS_MAX`. Otherwise a peer that
@@ -17,7 +17,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 SILENT_MS: Final = 20.0
-TIMES_USUAL: Final = 4.0
+SILENCE_FACTOR: Final = 4.0
 ASIDE_MS_MAX: Final = 1_000.0
 
 
@@ -27,7 +27,7 @@ class Silence:
         """The peers that reads should avoid. This dictionary is updated in place."""
         self._until_ms: dict[int, float] = {}
 
-    def judge(
+    def update(
         self,
         quiet_ms: Mapping[int, float],
         usual_ms: Mapping[int, float],
@@ -45,7 +45,7 @@ class Silence:
             return []
         silent = []
         for peer, lasted_ms in quiet_ms.items():
-            if lasted_ms >= SILENT_MS and lasted_ms >= TIMES_USUAL * usual_ms.get(peer, 0.0):
+            if lasted_ms >= SILENT_MS and lasted_ms >= SILENCE_FACTOR * usual_ms.get(peer, 0.0):
                 silent.append(peer)
                 until_ms[peer] = now_ms + min(lasted_ms, ASIDE_MS_MAX)
         for peer in [peer for peer, end_ms in until_ms.items() if end_ms <= now_ms]:

@@ -150,7 +150,7 @@ class Batch(IdBlock):
             elif place not in apart:
                 replies.append(request.as_reply(status))
         if has_confirmed:
-            self.outcomes.answered(self.member)
+            self.outcomes.on_answer(self.member)
         try:
             self._answer()
         finally:

@@ -27,7 +27,7 @@ BATCHED_RECORD_BYTES_MAX: Final = 8 * KIB
 """A request with a larger record is not batched."""
 _BatchId = Annotated[int, Meta(ge=0, le=COUNT_MAX - BATCH_REQUESTS_MAX)]
 """A batch's id. Its requests use the ids that follow, so those must be in range too."""
-_Apart = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
+_SeparateReplies = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
 """The positions in a batch of the requests that get their own replies. The batch's status applies to all others."""
 
 
@@ -59,7 +59,7 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
 class ReadBatchReply(PeerReply, frozen=True, tag=192):
     """With `Status.OK`, the replica confirms the digests of all reads except those in `apart`."""
 
-    apart: _Apart
+    apart: _SeparateReplies
 
     is_light = True
 
@@ -67,6 +67,6 @@ class ReadBatchReply(PeerReply, frozen=True, tag=192):
 class WriteBatchReply(PeerReply, frozen=True, tag=193):
     """With `Status.OK`, the replica has stored all records except those in `apart`."""
 
-    apart: _Apart
+    apart: _SeparateReplies
 
     is_light = True

@@ -73,14 +73,14 @@ class BatchReplica:
         number, version = message.id, message.ring_version
         apart: list[int] = []
         for place, (remaining_ms, key, body, flags, previous_digest) in enumerate(message.writes):
-            usual = remaining_ms > age_ms and self._serves(version) and self._is_usual(key, flags)
+            usual = remaining_ms > age_ms and self._serves(version) and self._can_batch(key, flags)
             if not (usual and self._storage.records.take_next(key, body, previous_digest)):
                 apart.append(place)
                 write = Write(number + 1 + place, remaining_ms, version, key, body, flags, previous_digest)
                 self._dispatch.deliver(member, write, age_ms)
         self._storage.commits.wait(False, self._committed, (member, number, apart))
 
-    def _is_usual(self, key: bytes, flags: int) -> bool:
+    def _can_batch(self, key: bytes, flags: int) -> bool:
         if (
             self._read_only_mode.reason
             or flags & (FLAG_FSYNC | FLAG_REGISTER)

@@ -100,7 +100,7 @@ class ForwardOperation:
         if step == USUAL:
             self._on_usual_failure(failure)
         elif step == GIVE_UP:
-            self._give_up()
+            self._stop_forwarding()
         elif step == RESTART:
             self._note_attempt()
             self._restart()
@@ -118,14 +118,14 @@ class ForwardOperation:
         elif kind == "stale" and self._may_be_repeated():
             self.parts.rings.when_newer(self.version, self._restart)
         elif kind == "stale":
-            self._give_up()
+            self._stop_forwarding()
         # Retries after an overload are rationed. Otherwise the load that one replica sheds would overload the others.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
             self._finish(failure)  # However late the refusal is, nothing was done.
         elif self.may_have_arrived and self.is_put:
-            self._give_up()  # An earlier target may have stored the put, so report "unknown" and not this refusal.
+            self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
         elif not self.is_put and failure.may_pass_within(self._remaining_ms()):
             self._close()
             request = self._request_to_restart(int(self._remaining_ms()) - failure.retry_after_ms)
@@ -139,7 +139,7 @@ class ForwardOperation:
             if self._may_be_repeated():
                 self._next_target()
             else:
-                self._give_up()
+                self._stop_forwarding()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         if self.job.placement.spans_regions or self.policy.target_may_wait:
@@ -171,7 +171,7 @@ class ForwardOperation:
             or remaining_ms <= 0
             or (policy.stops_waiting(is_last_third, has_stopped) and policy.may_retry(self.parts.load, has_stopped))
         ):
-            self._give_up()
+            self._stop_forwarding()
         elif self._may_be_repeated() and self.candidates and policy.may_retry(self.parts.load, has_stopped):
             requests.remind(self.id, min(self.attempt_ms, remaining_ms))
             self._next_target()
@@ -204,9 +204,9 @@ class ForwardOperation:
                 self.sent_ms, self.is_target_reported = ports.clock.monotonic_ms(), False
                 ports.count("forwards")
                 return
-        self._give_up()
+        self._stop_forwarding()
 
-    def _give_up(self) -> None:
+    def _stop_forwarding(self) -> None:
         """Stop forwarding. Serve the request here if that is safe and time is left, and otherwise fail it."""
         if self.may_have_arrived:
             self.policy.on_unanswered()
@@ -260,7 +260,7 @@ class ForwardTarget:
     def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
         self._parts = parts
         self._serve = serve
-        self._seen: OrderedDict[tuple[int, int], bool] = OrderedDict()
+        self._seen_requests: OrderedDict[tuple[int, int], bool] = OrderedDict()
 
     def on_forward(self, member: int, message: Any, age_ms: float) -> None:
         parts, request = self._parts, message.request
@@ -294,7 +294,7 @@ class ForwardTarget:
 
     def _is_new(self, member: int, number: int) -> bool:
         """Remember the forwarded write with the id `number`. Returns False if it is a duplicate of a recent one."""
-        seen = self._seen
+        seen = self._seen_requests
         if (member, number) in seen:
             return False
         seen[(member, number)] = True

@@ -129,7 +129,7 @@ class GetOperation:
         self.id = parts.peers.requests.open(self, min(hedge_ms, float(self.timeout_ms)))
         awaited = list(self.tally.awaited)
         if verdict == ASK_ANOTHER:
-            self._act(ASK_ANOTHER)
+            self._apply_verdict(ASK_ANOTHER)
         for member in awaited:
             self._ask(member, self.is_far)
 
@@ -172,7 +172,7 @@ class GetOperation:
     def _ask(self, member: int, full: bool) -> None:
         ports, placement = self.parts.ports, self.placement
         if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
-            self._act(self._read_here())
+            self._apply_verdict(self._read_here())
             return
         remaining_ms = max(1, self.timeout_ms)  # Only a get's first requests ask for digests, so no time has passed.
         if full:
@@ -185,13 +185,13 @@ class GetOperation:
             self.tally.incomplete.append(member)
             message = HintedRead(self.id, remaining_ms, self.version, list(placement.write_replicas), self.key, full)
         if not ports.transport.send(member, message):
-            self._act(self.tally.on_failed(member))
+            self._apply_verdict(self.tally.on_failed(member))
 
     def on_reply(self, member: int, message: ReadReply) -> None:
         status, body = message.status, message.body
         if status == _OK and not body and member in self.fetching:
             return  # Ignore a duplicate of the digest reply: this get is waiting for that member's full record.
-        self.outcomes.answered(member)
+        self.outcomes.on_answer(member)
         if body and not self._is_usable(member, message):
             return
         if status == _OK:
@@ -215,7 +215,7 @@ class GetOperation:
         if self.answered:
             self._on_late_answer(member)
         else:
-            self._act(verdict)
+            self._apply_verdict(verdict)
 
     def _is_usable(self, member: int, message: ReadReply) -> bool:
         """True if the record in `message` can be merged now. Raises `PeerError` if it does not match its digest."""
@@ -225,9 +225,9 @@ class GetOperation:
 
     def on_disconnected(self, member: int) -> None:
         if not self.answered:
-            self._act(self.tally.on_failed(member))
+            self._apply_verdict(self.tally.on_failed(member))
 
-    def _act(self, verdict: int) -> None:
+    def _apply_verdict(self, verdict: int) -> None:
         if verdict == DONE:
             verdict = self._finish()
         if verdict == FETCH:
@@ -238,7 +238,7 @@ class GetOperation:
             self._fail()
 
     def _fetch(self) -> None:
-        for member in self.tally.unexplained():
+        for member in self.tally.members_to_fetch():
             if member not in self.fetching:
                 self.fetching.append(member)
                 self._ask(member, True)
@@ -307,7 +307,7 @@ class GetOperation:
         try:
             record = self._merge()
         except _Unreadable as found:
-            return self._pass_over(found.digest)
+            return self._skip_replica(found.digest)
         return self._conclude(record)
 
     def _merge(self) -> Record | None:
@@ -341,11 +341,11 @@ class GetOperation:
         except msgspec.DecodeError as error:
             raise _Unreadable(digest) from error
 
-    def _pass_over(self, digest: int) -> int:
+    def _skip_replica(self, digest: int) -> int:
         """Continue as if the members that sent the unreadable record with this digest had failed."""
         self.parts.ports.count("records_unreadable")
         verdict = WAIT
-        for member in self.tally.pass_over(digest):
+        for member in self.tally.skip_replica(digest):
             if verdict == ASK_ANOTHER:
                 self._ask(self.tally.take_unasked(), True)
             if verdict != FAIL:
@@ -360,7 +360,7 @@ class GetOperation:
 
     def _answer(self, result: GetResult) -> int:
         if self.tally.incomplete and not result.found and not self.tally.proves_absence():
-            return self.tally.hear_more()
+            return self.tally.await_more_answers()
         self.answered = True
         self._note_latency()
         self.parts.load.measures.gets[outcome_of(result)] += 1

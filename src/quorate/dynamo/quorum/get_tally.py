@@ -18,7 +18,7 @@ from quorate.net.messages import ABSENT_DIGEST
 WAIT: Final = 0
 DONE: Final = 1
 FETCH: Final = 2
-"""R members have answered, but the records behind some digests must be fetched from `unexplained()`."""
+"""R members have answered, but the records behind some digests must be fetched from `members_to_fetch()`."""
 FAIL: Final = 3
 ASK_ANOTHER: Final = 4
 """A replica failed, and one that was not asked yet can take its place."""
@@ -93,7 +93,7 @@ class GetTally:
         self.decided = True
         return FAIL
 
-    def pass_over(self, digest: int) -> list[int]:
+    def skip_replica(self, digest: int) -> list[int]:
         """Undo the verdict DONE, because the record with `digest` is unreadable. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
@@ -109,7 +109,7 @@ class GetTally:
         """True if "not found" can be trusted: R replicas that are not `incomplete` have answered."""
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
-    def hear_more(self) -> int:
+    def await_more_answers(self) -> int:
         """Continue a finished get that found no value, but has too few answers to prove "not found". Returns the next
         step."""
         if self.unasked:
@@ -124,7 +124,7 @@ class GetTally:
         self.awaited.append(member)
         return member
 
-    def unexplained(self) -> list[int]:
+    def members_to_fetch(self) -> list[int]:
         """The members to fetch records from: one for each digest whose record has not arrived."""
         first: dict[int, int] = {}
         for member, digest in self.answers.items():

@@ -192,7 +192,7 @@ class PutOperation:
         return Write(self.id, remaining_ms, self.version, self.key, self.body, self.flags, self.previous_digest)
 
     def on_reply(self, member: int, message: PeerReply) -> None:
-        self.outcomes.answered(member)
+        self.outcomes.on_answer(member)
         if member in self.tally.awaited:
             self._on_status(member, message.status, message)
 
@@ -279,7 +279,7 @@ class PutOperation:
             peers, self.placement, replica, list(self.hinted), [*self.tally.awaited, *self.tally.failed, instead_of]
         )
         if not member and self.tally.joint is not None and not peers.usable(replica):
-            self._act_on(self.tally.lend(replica))
+            self._act_on(self.tally.allow_borrowed_copy(replica))
         if not member or (needs_budget and not self.parts.load.retries.take()):
             return False
         self.parts.ports.count("writes_to_fallbacks")

@@ -44,7 +44,7 @@ class PutTally:
         self.acknowledged += 1
         if self.joint is not None:
             self.joint.covered.append(self.joint.replica_of[member])
-            return self._judge_sides(self.joint)
+            return self._joint_verdict(self.joint)
         if self.acknowledged == self.needed and not self.decided:
             self.decided = True
             return SUCCEED
@@ -69,14 +69,14 @@ class PutTally:
         if self.joint is not None:
             self.joint.replica_of[member] = replica
 
-    def lend(self, replica: int) -> int:
+    def allow_borrowed_copy(self, replica: int) -> int:
         """Note that `replica` is unreachable and has no fallback, so that its sides may each borrow one copy."""
         if self.joint is None or replica in self.joint.gone:
             return WAIT
         self.joint.gone.append(replica)
-        return self._judge_sides(self.joint)
+        return self._joint_verdict(self.joint)
 
-    def _judge_sides(self, joint: JointPutTally) -> int:
+    def _joint_verdict(self, joint: JointPutTally) -> int:
         if self.decided or not joint.suffice(()):
             return WAIT
         self.decided = True

@@ -46,7 +46,7 @@ class RequestOutcomes:
             self._asked_late_ms = {}
         self._asked_late_ms[member] = self._parts.ports.clock.monotonic_ms()
 
-    def answered(self, member: int) -> None:
+    def on_answer(self, member: int) -> None:
         parts = self._parts
         if self.weight or member in parts.peers.detector.suspects:
             now_ms = parts.ports.clock.monotonic_ms()

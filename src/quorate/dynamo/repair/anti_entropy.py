@@ -40,17 +40,17 @@ class AntiEntropy:
         self._delivers_to = delivers_to
         self._damage = Damage(parts)
         self._exchange: Exchange | None = None
-        self._held = False
-        self._due_ms = self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS)
+        self._is_paused = False
+        self._due_ms = self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS)
         self._count = 0
         self._last_with: dict[int, int] = {}
         """Peer → the serial number of its last exchange. A peer is absent if it has had none since it connected."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
-        self._bootstrap.wake = self._hurry
+        self._bootstrap.wake = self._exchange_on_next_tick
         self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._progress)
 
     @property
-    def exchanging(self) -> bool:
+    def is_exchanging(self) -> bool:
         return self._exchange is not None
 
     def wake(self, peer: int) -> None:
@@ -59,7 +59,7 @@ class AntiEntropy:
         if self._urgent():
             self._begin_now()
         else:
-            self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + self._jittered(FIRST_DELAY_MS))
+            self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS))
 
     def exchange(
         self,
@@ -125,7 +125,7 @@ class AntiEntropy:
         """True if a bootstrap is waiting for an exchange with a reachable peer."""
         return self._bootstrap.urgent
 
-    def _hurry(self) -> None:
+    def _exchange_on_next_tick(self) -> None:
         """Begin an exchange on the next tick."""
         self._due_ms = 0.0
 
@@ -133,7 +133,7 @@ class AntiEntropy:
         self._due_ms = 0.0
         self._task.hurry()
 
-    def _jittered(self, delay_ms: float) -> float:
+    def _with_jitter(self, delay_ms: float) -> float:
         """Vary a delay by up to half, so that nodes that started together do not stay in step."""
         return delay_ms * (0.5 + self._ports.rng.random())
 
@@ -146,7 +146,7 @@ class AntiEntropy:
         """Run the next periodic exchange. With an interval of 0, they run only during a bootstrap."""
         now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
         is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
-        is_idle = self._exchange is None and not self._held and not self._parts.read_only_mode.reason
+        is_idle = self._exchange is None and not self._is_paused and not self._parts.read_only_mode.reason
         if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
             self._ended(await self.exchange_with(self._next_exchange(peers)))
         return TICK_MS
@@ -163,9 +163,9 @@ class AntiEntropy:
 
     def _ended(self, figures: ExchangeFigures) -> None:
         """Schedule the next periodic exchange."""
-        delay_ms = self._jittered(float(self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS))
+        delay_ms = self._with_jitter(float(self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS))
         if figures.unhashed:
-            delay_ms = min(delay_ms, self._jittered(UNREADY_DELAY_MS))
+            delay_ms = min(delay_ms, self._with_jitter(UNREADY_DELAY_MS))
         has_new_peer = any(self._peers.usable(m) and m not in self._last_with for m in self._view.other_numbers)
         if has_new_peer or figures.received + figures.sent >= MUCH_MOVED or (self._urgent() and not figures.unhashed):
             delay_ms = min(delay_ms, SOON_MS)
@@ -190,13 +190,13 @@ class Damage:
         self._storage = parts.storage
         self._at_begin: dict[int, list[bytes]] = {}
         """Partition → the damaged keys that were known when the running exchange began."""
-        self._compared: dict[bytes, set[int]] = {}
+        self._compared_peers: dict[bytes, set[int]] = {}
         """Maps each damaged key to the peers that were compared after the damage was found, and had no copy to send."""
 
     def on_exchange(self) -> None:
         """Note which records are damaged as an exchange begins. Call this before each exchange."""
         damaged = self._storage.trees.damaged_keys()
-        self._compared = {key: peers for key, peers in self._compared.items() if key in damaged}
+        self._compared_peers = {key: peers for key, peers in self._compared_peers.items() if key in damaged}
         self._at_begin = {}
         for key in damaged:
             self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
@@ -212,10 +212,10 @@ class Damage:
         """
         for key in self._at_begin.get(partition, ()):
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
-                peers = self._compared.setdefault(key, set())
+                peers = self._compared_peers.setdefault(key, set())
                 peers.add(peer)
                 if peers.issuperset(self._view.placements_of(n)[partition].other_read_replicas):
-                    del self._compared[key]
+                    del self._compared_peers[key]
                     self._storage.records.remove_damaged(key)
                     self._ports.count("damaged_records_removed")
                     log.warning("no replica has the damaged record under key %r any more: its bytes are removed", key)

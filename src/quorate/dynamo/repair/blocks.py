@@ -63,7 +63,7 @@ class BlockMerge:
         commits, trees, note = self._storage.commits, self._storage.trees, self._storage.values.note_new
         keys = [key for key, _ in self._block]
         try:
-            held = self._held(keys)
+            held = self._stored_bodies(keys)
         except StorageError:  # Merge the records one by one, so that an unreadable key does not block the others.
             self.not_new = list(range(len(keys)))
             return self.not_new
@@ -93,7 +93,7 @@ class BlockMerge:
             commits.put(key, pack(digest, 0, body), False, no_waiter, None)
         return others
 
-    def _held(self, keys: list[bytes]) -> list[bytes | None]:
+    def _stored_bodies(self, keys: list[bytes]) -> list[bytes | None]:
         return self._storage.commits.get_many(keys)
 
     def _merge(self, key: bytes, body: bytes) -> bool:

@@ -73,7 +73,7 @@ FAR_LANES: Final = 32
 FILL_LANES: Final = 4
 """The number of partitions transferred concurrently, so that one node reads while the other writes."""
 LISTED_KEYS_MIN: Final = 16
-FAR_LOOKS: Final = 4
+REMOTE_RECHECKS: Final = 4
 """How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
 """The timeout of one request. It is long because the peer may be throttling its background work."""
@@ -198,14 +198,14 @@ class Exchange:
         ]
 
     async def _compare(self, partitions: list[int], n: int) -> None:
-        suspects = await self._differing(n, partitions)
+        suspects = await self._compare_roots(n, partitions)
         far = not self._view.is_near(self.peer)
         transfers = any(self._needs_transfer(n, partition) for partition in suspects)
         hurries = transfers and not far and self._view.ring.partitions >= FILL_SETTLE_PARTITIONS_MIN
-        for _ in range(FAR_LOOKS if far else 1):
+        for _ in range(REMOTE_RECHECKS if far else 1):
             if suspects:
                 await pause(self._ports, FILL_SETTLE_MS if hurries else SETTLE_MS)
-                suspects = await self._differing(n, suspects)
+                suspects = await self._compare_roots(n, suspects)
         if suspects:
             # Other nodes may be repairing the same peer, so each begins at a random partition.
             first = self._ports.rng.below(len(suspects))
@@ -223,7 +223,7 @@ class Exchange:
             self.figures.differed += 1
             self._in_progress.add(partition)
             try:
-                await self._look_into(self._figures_of(n, partition))
+                await self._reconcile_partition(self._figures_of(n, partition))
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
                 log.debug("partition %d was not compared with #%d to its end: %s", partition, self.peer, reason)
@@ -233,7 +233,7 @@ class Exchange:
                 errors.append(error)
             self._in_progress.remove(partition)
 
-    async def _differing(self, n: int, partitions: list[int]) -> list[int]:
+    async def _compare_roots(self, n: int, partitions: list[int]) -> list[int]:
         """Compare the roots of `partitions` with the peer's. Reports the equal ones as compared, and returns those to
         repair."""
         trees = self._storage.trees
@@ -241,13 +241,13 @@ class Exchange:
         self.figures.unhashed += len(partitions) - len(ready)
         if not ready:
             return []
-        roots = _packed([trees.root(partition, n) for partition in ready])
+        roots = _pack_sums([trees.root(partition, n) for partition in ready])
         reply = await self._ask(TreeRootsReply, TreeRoots, n, ready, roots)
         self.figures.payload_bytes += len(roots) + 3 * (len(ready) + len(reply.differing) + len(reply.unhashed))
         differing, unhashed = set(reply.differing), set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
         self._incomplete_at_peer = set(reply.unfilled)
-        self._equal([self._figures_of(n, one) for one in ready if one not in differing and one not in unhashed])
+        self._mark_equal([self._figures_of(n, one) for one in ready if one not in differing and one not in unhashed])
         return [partition for partition in ready if partition in differing and not self._is_left_to_peer(n, partition)]
 
     def _is_left_to_peer(self, n: int, partition: int) -> bool:
@@ -256,13 +256,13 @@ class Exchange:
     def _figures_of(self, n: int, partition: int) -> PartitionFigures:
         return PartitionFigures(n, partition, partition not in self._incomplete_at_peer)
 
-    def _equal(self, found: list[PartitionFigures]) -> None:
+    def _mark_equal(self, found: list[PartitionFigures]) -> None:
         self.figures.compared += len(found)
         self._on_compared(self.peer, found)
 
     # --- one partition ---
 
-    async def _look_into(self, found: PartitionFigures) -> None:
+    async def _reconcile_partition(self, found: PartitionFigures) -> None:
         found.is_transfer = self._needs_transfer(found.n, found.partition)
         used_leaves = self._leaf_count - self._tree(found).leaves.count(0)
         leaves = await self._differing_leaves(found) if used_leaves else list(range(self._leaf_count))
@@ -286,7 +286,7 @@ class Exchange:
             if found.left_out == found.immovable and not self._bucket:
                 self.figures.equal_but_for_immovable.append(found)
             raise _PartitionGivenUp(f"{found.left_out} of its records could not be repaired")
-        self._equal([found])
+        self._mark_equal([found])
 
     def _tree(self, found: PartitionFigures) -> HashTree:
         if not self._storage.trees.ready(found.partition, found.n):
@@ -297,7 +297,7 @@ class Exchange:
         above, nodes = 1, [0]
         for width in widths(self._leaf_count):
             asked = children(nodes, above, width)
-            sums = _packed(self._tree(found).sums(width, asked))
+            sums = _pack_sums(self._tree(found).sums(width, asked))
             reply = await self._ask(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
             self.figures.payload_bytes += len(sums) + 3 * (len(asked) + len(reply.differing))
             differing = set(reply.differing)
@@ -326,7 +326,7 @@ class Exchange:
         theirs = dict(reply.entries)
         self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _NUMBER_BYTES * (len(theirs) + len(leaves))
         mine, remainders = await changes.split_leaves(list(theirs)) or ({}, [])
-        self._check_still_on()
+        self._check_still_valid()
         explained = {
             leaf for leaf, own, peers in zip(leaves, remainders, reply.remainders, strict=False) if own == peers
         }
@@ -354,7 +354,7 @@ class Exchange:
             keys = [key for key in keys if after < key and (not limit or key <= limit)]
             if len(keys) > keys_max:
                 keys, limit = keys[:keys_max], keys[keys_max - 1]
-        upto = await scan.go_through(after, limit, see, keys)
+        upto = await scan.visit_records(after, limit, see, keys)
         request = partial(ChosenKeys, keys=keys) if keys is not None else FillKeys if found.is_transfer else LeafKeys
         reply = await self._ask(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
@@ -365,12 +365,12 @@ class Exchange:
         self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
         if found.is_transfer:
             self._load.transfers.count_bytes(size_bytes)
-        await self._take(found, reply.records)
+        await self._merge_peer_records(found, reply.records)
         if reply.wanted:
-            await self._give(found, reply.wanted, dict(entries), dict(reply.records))
+            await self._send_wanted_records(found, reply.wanted, dict(entries), dict(reply.records))
         return reply.covered or upto, sum(not reply.covered or key <= reply.covered for key, _ in entries)
 
-    async def _take(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
+    async def _merge_peer_records(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
         """Merge the peer's records, and wait until they are as durable as their buckets demand."""
         came_ms = self._ports.clock.monotonic_ms()
 
@@ -381,7 +381,7 @@ class Exchange:
                 await admission(self._ports, self._load.background, -(-len(block) // EXCHANGE_RECORDS_PER_OPERATION))
             if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
                 raise _PartitionGivenUp("the peer's records could not be taken in for too long")
-            self._check_still_on()
+            self._check_still_valid()
 
         prefix = found.partition.to_bytes(2, "big")
         block = [record for record in records if record[0].startswith(prefix)]
@@ -402,7 +402,7 @@ class Exchange:
         found.immovable += merge.unreadable
         self.figures.received += merge.stored
 
-    async def _give(
+    async def _send_wanted_records(
         self, found: PartitionFigures, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
     ) -> None:
         """Send the `wanted` records to the peer as ordinary writes. Keys that this node never `listed` are ignored."""
@@ -411,7 +411,7 @@ class Exchange:
             count = min(len(keys), EXCHANGE_WRITES_IN_FLIGHT_MAX)
             await admission(self._ports, self._load.background, -(-count // EXCHANGE_RECORDS_PER_OPERATION))
             await self._storage.cold_reads.records(keys[:count])
-            self._check_still_on()
+            self._check_still_valid()
             batch: list[Wait[Any]] = []
             size_bytes = 0
             # Flush first, so that the peer never gets a write that a crash of this node could undo.
@@ -457,7 +457,7 @@ class Exchange:
 
     # --- requests ---
 
-    def _check_still_on(self) -> None:
+    def _check_still_valid(self) -> None:
         if self._ports.tasks.stopped:
             raise _ExchangeGivenUp("this node stops")
         if self._parts.read_only_mode.reason:
@@ -474,9 +474,9 @@ class Exchange:
 
     async def _ask(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
         """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
-        self._check_still_on()
+        self._check_still_valid()
         reply = await self._request(kind, *fields)
-        self._check_still_on()
+        self._check_still_valid()
         if not isinstance(reply, expected):
             connected = self._ports.transport.connected(self.peer)
             raise _ExchangeGivenUp("no answer in time" if connected else "the connection was lost")
@@ -489,5 +489,5 @@ class Exchange:
         raise _ExchangeGivenUp(f"the peer answers with the unknown status {reply.status}")
 
 
-def _packed(sums: Sequence[int]) -> bytes:
+def _pack_sums(sums: Sequence[int]) -> bytes:
     return struct.pack(f">{len(sums)}Q", *sums)

@@ -63,7 +63,7 @@ class ExchangeResponder:
         self._storage = parts.storage
         self._delivers_to = delivers_to
         self._is_incomplete = is_incomplete
-        self._answering = 0
+        self._answers_in_progress = 0
         dispatch = parts.peers.dispatch
         dispatch.register({TreeRoots: self.on_tree_roots, TreeSums: self.on_tree_sums, RecentKeys: self.on_recent_keys})
         dispatch.register(dict.fromkeys((LeafKeys, FillKeys, ChosenKeys), self.on_leaf_keys))
@@ -88,7 +88,7 @@ class ExchangeResponder:
         if status == Status.OK:
             n, trees, held_back = message.n, self._storage.trees, self._parts.bootstrap.held_back
             stored = {partition for partition, one in enumerate(self._view.placements_of(n)) if one.stores}
-            for partition, root in zip(partitions, _unpacked(roots), strict=True):
+            for partition, root in zip(partitions, _unpack_sums(roots), strict=True):
                 if busy or partition not in stored or partition in held_back or not trees.ready(partition, n):
                     unhashed.append(partition)
                 elif trees.root(partition, n) != root:
@@ -109,7 +109,7 @@ class ExchangeResponder:
         differing: list[int] = []
         if status == Status.OK:
             mine = self._storage.trees.tree(message.partition, message.n).sums(message.width, nodes)
-            differing = [node for node, own, other in zip(nodes, mine, _unpacked(sums), strict=True) if own != other]
+            differing = [node for node, own, other in zip(nodes, mine, _unpack_sums(sums), strict=True) if own != other]
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
     def on_leaf_keys(self, member: int, message: KeyList, age_ms: float) -> None:
@@ -139,15 +139,15 @@ class ExchangeResponder:
             status = Status.NOT_REPLICA
         if status == Status.OK and message.partition in self._parts.bootstrap.held_back:
             status = Status.NOT_READY
-        if status == Status.OK and self._answering >= EXCHANGE_ANSWERS_MAX:
+        if status == Status.OK and self._answers_in_progress >= EXCHANGE_ANSWERS_MAX:
             status = Status.OVERLOADED
         return status
 
     def _answer(self, member: int, work: Coroutine[Any, Any, PeerReply]) -> None:
-        self._answering += 1
+        self._answers_in_progress += 1
 
         def done(reply: PeerReply) -> None:
-            self._answering -= 1
+            self._answers_in_progress -= 1
             self._ports.transport.send(member, reply)
 
         run(work, done)
@@ -187,7 +187,7 @@ class ExchangeResponder:
         scan = LeafScan(self._parts, message.n, message.partition, message.leaves, is_transfer)
         keys = message.keys if isinstance(message, ChosenKeys) else None
         try:
-            covered = await scan.go_through(message.after, message.upto, see, keys)
+            covered = await scan.visit_records(message.after, message.upto, see, keys)
         except StorageError:
             return LeafKeysReply(message.id, Status.FENCED, [], [], b"")
         if is_transfer:
@@ -197,7 +197,7 @@ class ExchangeResponder:
             await admission(self._ports, self._parts.load.background, operations)
         if covered == message.upto:
             covered = b""
-        return LeafKeysReply(message.id, Status.OK, records, comparison.wanted(covered), covered)
+        return LeafKeysReply(message.id, Status.OK, records, comparison.wanted_keys(covered), covered)
 
     def _expired(self, message: _Question, age_ms: float) -> bool:
         if message.remaining_ms > age_ms:
@@ -222,7 +222,7 @@ class ExchangeResponder:
         return Status.OK if ready else Status.NOT_READY
 
 
-def _unpacked(sums: bytes) -> tuple[int, ...]:
+def _unpack_sums(sums: bytes) -> tuple[int, ...]:
     return struct.unpack(f">{len(sums) // 8}Q", sums)
 
 

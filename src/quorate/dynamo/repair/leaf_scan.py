@@ -30,7 +30,7 @@ _SCAN_MS_MAX: Final = 2_000
 """A scan of a slow disk ends after this time, well before the request for it times out."""
 _LOOKED_UP_KEYS: Final = 8
 
-See = Callable[[bytes, int, bytes], bool]
+Visitor = Callable[[bytes, int, bytes], bool]
 """Called with (storage key, digest, encoded record) of each record in key order. Returns False to end the scan."""
 
 
@@ -48,7 +48,7 @@ class LeafScan:
         self._is_transfer = is_transfer
         self._leaves = frozenset(leaves) if leaves or not is_transfer else None
 
-    async def go_through(self, after: bytes, upto: bytes, see: See, keys: list[bytes] | None = None) -> bytes:
+    async def visit_records(self, after: bytes, upto: bytes, see: Visitor, keys: list[bytes] | None = None) -> bytes:
         """Pass the records with `after` < key ≤ `upto` to `see`, or only those of `keys`. An empty `upto` means the
         partition's end.
 
@@ -61,7 +61,7 @@ class LeafScan:
             return await self._scan(Cursor(self._ports.engine, Space.DATA, start, end), see) or upto
         return await self._look_up(sorted(key for key in keys if start <= key < end), see) or upto
 
-    async def _scan(self, cursor: Cursor, see: See) -> bytes:
+    async def _scan(self, cursor: Cursor, see: Visitor) -> bytes:
         """Returns the key at which the scan has ended early, or b""."""
         count, deadline_ms = 0, self._ports.clock.monotonic_ms() + _SCAN_MS_MAX
         while True:
@@ -70,7 +70,7 @@ class LeafScan:
             if not count:
                 self._storage.commits.flush()
             rows = cursor.read(BLOCK_RECORDS_MAX if self._is_transfer else SCAN_CHUNK_RECORDS, BLOCK_BYTES_MAX)
-            last = self._pass_on(rows, see)
+            last = self._visit(rows, see)
             count += len(rows)
             if not self._is_transfer:
                 await admission(self._ports, self._load.background, 1 + len(rows) // SCAN_RECORDS_PER_OPERATION)
@@ -81,7 +81,7 @@ class LeafScan:
             if count >= EXCHANGE_SCANNED_RECORDS_MAX or self._ports.clock.monotonic_ms() >= deadline_ms:
                 return rows[-1][0]
 
-    async def _look_up(self, keys: list[bytes], see: See) -> bytes:
+    async def _look_up(self, keys: list[bytes], see: Visitor) -> bytes:
         """Like `_scan`, for single keys."""
         for first in range(0, len(keys), _LOOKED_UP_KEYS):
             if first:
@@ -90,11 +90,11 @@ class LeafScan:
             await self._storage.cold_reads.rows(Space.DATA, chunk)
             self._storage.commits.flush()
             rows = zip(chunk, self._ports.engine.get_many(Space.DATA, chunk), strict=True)
-            if last := self._pass_on([(key, stored) for key, stored in rows if stored is not None], see):
+            if last := self._visit([(key, stored) for key, stored in rows if stored is not None], see):
                 return last
         return b""
 
-    def _pass_on(self, rows: list[tuple[bytes, bytes]], see: See) -> bytes:
+    def _visit(self, rows: list[tuple[bytes, bytes]], see: Visitor) -> bytes:
         """Pass the records of the leaves to `see`. Returns the key after which it wants no more, or b""."""
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
         prefix, is_compared = b"", False

@@ -29,7 +29,7 @@ class Comparison:
             return False
         return True
 
-    def wanted(self, covered: bytes) -> list[bytes]:
+    def wanted_keys(self, covered: bytes) -> list[bytes]:
         """The asker's keys that are missing or different here, up to the key `covered` (empty: no limit).
 
         Call this after passing every local record in that range to `lacks`.

@@ -132,7 +132,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """
         return max(self.r, self.n - self.w + 1) if 2 * self.w > self.n else self.r
 
-    def becoming(self, after: BucketProperties) -> dict[str, Any]:
+    def with_pending_change(self, after: BucketProperties) -> dict[str, Any]:
         """Return these properties as a dict. If `after` differs from them, the key `becomes` shows the pending
         values."""
         document: dict[str, Any] = msgspec.to_builtins(self)
@@ -167,7 +167,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             if name not in self.__struct_fields__:
                 known = ", ".join(self.__struct_fields__)
                 raise CallerError(f"unknown bucket property '{name}'. Supported properties: {known}")
-        values: dict[str, Any] = {name: _parsed(name, text) for name, text in changes.items()}
+        values: dict[str, Any] = {name: _parse_property(name, text) for name, text in changes.items()}
         return msgspec.structs.replace(self, **values)
 
     def over(self, below: BucketProperties, bucket: bytes = DEFAULTS) -> BucketProperties:
@@ -325,7 +325,7 @@ def _region_list(text: str) -> str:
     return ",".join(names)
 
 
-def _parsed(name: str, text: str) -> Any:
+def _parse_property(name: str, text: str) -> Any:
     """Parse the value of the property `name`. Returns None for `default`. Raises `CallerError`."""
     if text == FOLLOW:
         return None

@@ -38,8 +38,8 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
         raise CallerError(f"the cluster has {len(previous)} partitions, which cannot be changed to {partitions}")
     if previous is None:
         layout = Layout([UNOWNED] * partitions, members, n)
-        layout.deal(range(partitions), quotas(members, partitions, {}))
-        layout.mend(None, 0)
+        layout.distribute_tokens(range(partitions), quotas(members, partitions, {}))
+        layout.reduce_crowding(None, 0)
         return layout.owners
     held = Counter(previous)
     quota = quotas(members, partitions, held)
@@ -48,8 +48,8 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
     for place in given:
         owners[place] = UNOWNED
     layout = Layout(owners, members, n)
-    layout.deal(given, {number: max(0, quota[number] - held[number]) for number in quota})
-    layout.mend(previous, len(given) * EXTRA_MOVES_PER_CENT // 100)
+    layout.distribute_tokens(given, {number: max(0, quota[number] - held[number]) for number in quota})
+    layout.reduce_crowding(previous, len(given) * EXTRA_MOVES_PER_CENT // 100)
     return layout.owners
 
 

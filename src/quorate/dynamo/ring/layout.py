@@ -25,14 +25,15 @@ ZONE_PENALTY_TOKENS = 1.0
 VARIATION_TOKENS = 1.0
 """The size of the pseudo-random term that varies the order of dealing."""
 SWAPS_TRIED_MAX = 8_000
-"""The most swaps that `mend` tries. This keeps it under a second, even if some crowding cannot be removed."""
+"""The most swaps that `reduce_crowding` tries. This keeps it under a second, even if some crowding cannot be
+removed."""
 SWAP_DISTANCE_MAX = 256
 
 UNOWNED = 0
 
 
 class Layout:
-    """A ring whose owners are being chosen. Call `deal` and `mend`, and then read `owners`."""
+    """A ring whose owners are being chosen. Call `distribute_tokens` and `reduce_crowding`, and then read `owners`."""
 
     def __init__(self, owners: Sequence[int], members: Sequence[Member], n: int) -> None:
         self.owners = list(owners)
@@ -42,7 +43,7 @@ class Layout:
         self._zone = {member.number: member.zone if len(zones) > 1 else str(member.number) for member in members}
         self._crowdings: dict[tuple[int, ...], int] = {}
 
-    def deal(self, places: Sequence[int], tokens: Mapping[int, int]) -> None:
+    def distribute_tokens(self, places: Sequence[int], tokens: Mapping[int, int]) -> None:
         """Distribute the unowned tokens `places` (ascending), so that each member m receives `tokens[m]` of them."""
         assert len(places) == sum(tokens.values()), "as many places as tokens"
         dealt = {number: 0 for number in sorted(tokens) if tokens[number]}
@@ -51,7 +52,7 @@ class Layout:
             hosts, zones = self._neighbours(place)
             best, best_lag = UNOWNED, 0.0
             for number, count in dealt.items():
-                lag = pace[number] * (step + 1) - count + VARIATION_TOKENS * _varied(step, number)
+                lag = pace[number] * (step + 1) - count + VARIATION_TOKENS * _stable_random(step, number)
                 if self._host[number] in hosts:
                     lag -= HOST_PENALTY_TOKENS * hosts.count(self._host[number])
                 if self._zone[number] in zones:
@@ -63,7 +64,7 @@ class Layout:
             if dealt[best] == tokens[best]:
                 del dealt[best]
 
-    def mend(self, before: Sequence[int] | None, extra_moves: int) -> None:
+    def reduce_crowding(self, before: Sequence[int] | None, extra_moves: int) -> None:
         """Swap owners to reduce crowding.
 
         `before` has the owners in the previous ring, if there is one. The swaps then move at most `extra_moves` more
@@ -123,7 +124,7 @@ class Layout:
         return False
 
 
-def _varied(step: int, number: int) -> float:
+def _stable_random(step: int, number: int) -> float:
     """Return a pseudo-random number in [0, 1) that is the same on every machine."""
     mixed = (step * 0x9E3779B1 ^ number * 0x85EBCA77) & 0xFFFFFFFF
     mixed = (mixed ^ mixed >> 15) * 0x2C1B3C6D & 0xFFFFFFFF

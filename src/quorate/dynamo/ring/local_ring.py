@@ -8,7 +8,7 @@ from typing import Protocol
 from quorate.dynamo.ring.view import ClusterView
 
 
-class Versioned(Protocol):
+class VersionedRequest(Protocol):
     """A request that carries its sender's ring version."""
 
     @property
@@ -31,7 +31,7 @@ class LocalRing:
         """The error for clients while `view.serves` is false."""
         return "this node is not serving requests yet; try again, or use another node"
 
-    def admits(self, member: int, message: Versioned, age_ms: float) -> bool | None:
+    def admits(self, member: int, message: VersionedRequest, age_ms: float) -> bool | None:
         """Decide what to do with a request whose ring version differs from this node's.
 
         False means: reject it as stale. None means: do not answer, because a subclass will deliver the request again

@@ -56,10 +56,10 @@ class PreferenceLists:
         self._zones = len({zone for _, zone in self._labels.values()})
         self._walks_as_they_are = self._hosts == len(self._labels) and self._zones in (1, len(self._labels))
         self._anchors = _anchors(ring.owners, sorted(self._labels))
-        self.first_alike: Sequence[int] = range(len(ring.owners))
+        self.first_with_same_walk: Sequence[int] = range(len(ring.owners))
         """For each partition, the lowest partition that is known to have the same walk."""
         if len(self._labels) <= FEW_MEMBERS_MAX:
-            self.first_alike = first_equal(_walks(ring.owners, self._anchors[-1]))
+            self.first_with_same_walk = first_equal(_walks(ring.owners, self._anchors[-1]))
         self._lists: dict[int, list[PreferenceList | None]] = {}
         self._replicas: dict[int, list[Replicas | None]] = {}
 
@@ -69,7 +69,7 @@ class PreferenceLists:
             _check_count(n)
             lists = self._lists[n] = [None] * len(self._owners)
         assert partition >= 0, f"the ring has no partition {partition}"
-        partition = self.first_alike[partition]
+        partition = self.first_with_same_walk[partition]
         found = lists[partition]
         if found is None:
             order = self._order(partition, len(self._labels))
@@ -82,7 +82,7 @@ class PreferenceLists:
         if known is None:
             _check_count(n)
             known = self._replicas[n] = [None] * len(self._owners)
-        partition = self.first_alike[partition]
+        partition = self.first_with_same_walk[partition]
         found = known[partition]
         if found is None:
             found = known[partition] = tuple(self._order(partition, n)[:n])

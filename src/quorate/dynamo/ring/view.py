@@ -167,10 +167,10 @@ class ClusterView:
     def _view(self, properties: BucketProperties, quorum: Quorum) -> BucketView:
         placements = self._placements.get(quorum.scheme)
         if placements is None:
-            placements = self._placements[quorum.scheme] = self._place(quorum)
+            placements = self._placements[quorum.scheme] = self._build_placements(quorum)
         return BucketView(properties, quorum, self._on_read_side(quorum), placements)
 
-    def _place(self, quorum: Quorum) -> list[Placement]:
+    def _build_placements(self, quorum: Quorum) -> list[Placement]:
         lists, count = PreferenceLists(self.ring), self.ring.partitions
         found = [lists.of(placed_like(quorum.pinned_to, partition, count), quorum.n) for partition in range(count)]
         return [Placement(self._self_number, one.replicas, one.replicas, one.fallbacks) for one in found]

@@ -38,18 +38,19 @@ log = logging.getLogger(__name__)
 
 BOOTSTRAP_KEY = b"filling"
 SUSPECT_KEY = b"suspect"
-PATIENCE_MS = 5_000.0
+REPLICA_WAIT_MS = 5_000.0
 """How long suspect partitions wait for replicas that have not connected yet."""
 ALL = b"1"
 """Stored in place of a list of partitions, to mean all of them. A damaged list means the same."""
-OWING_INTERVAL_MS = 500.0
+HINT_POLL_INTERVAL_MS = 500.0
 """How often peers are asked whether they still have hints for this node."""
 SERVING_INTERVAL_MS = 50.0
 """How often a starting node checks whether it has begun to serve."""
 
 
 class Bootstrap:
-    """Tracks what this replica may lack. Requests check only `partitions` and `owing`, which are usually empty."""
+    """Tracks what this replica may lack. Requests check only `partitions` and `peers_with_hints`, which are usually
+    empty."""
 
     def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
         self._ports = ports
@@ -70,11 +71,11 @@ class Bootstrap:
         self._began_ms = 0.0
         self._empty_peers: dict[int, bool] = {}
         """The peers that have reported an empty store, and so hold no earlier write that this node lacks."""
-        self._compared: dict[int, bool] = {}
+        self._just_compared: dict[int, bool] = {}
         """The partitions that were compared in this iteration of the event loop."""
-        self._refusing: dict[int, bool] = {}
+        self._failing_peers: dict[int, bool] = {}
         """The peers whose last anti-entropy exchange with this node failed before anything was compared."""
-        self.owing: dict[int, bool] = {}
+        self.peers_with_hints: dict[int, bool] = {}
         """The peers that have hints to deliver to this node."""
         self.held_back: dict[int, bool] = {}
         """The partitions restored from an old copy that may contain deleted values. Anti-entropy skips them, so that
@@ -83,8 +84,8 @@ class Bootstrap:
         """Asks a peer whether its store is empty, and for whom it holds hints. The answer goes to `on_state`."""
         self.wake: Callable[[], None] = lambda: None
         """Makes anti-entropy begin its next exchange without waiting for its interval."""
-        self._patience_task = ports.tasks.add("power-failure-recovery", self._lose_patience)
-        self._owing_task = ports.tasks.add("awaited-hints", self._ask_again)
+        self._replica_wait_task = ports.tasks.add("power-failure-recovery", self._stop_waiting_for_replicas)
+        self._hint_poll_task = ports.tasks.add("awaited-hints", self._ask_again)
 
     def restore(self) -> None:
         """Call this at start. It resumes an unfinished bootstrap, or begins one if the store may lack writes.
@@ -112,15 +113,15 @@ class Bootstrap:
         every = range(self._view.ring.partitions)
         self._suspect.update({partition: True for partition in every if partition not in self.partitions})
         self.partitions = {partition: {} for partition in every}
-        self._empty_peers, self._refusing = {}, {}
+        self._empty_peers, self._failing_peers = {}, {}
         self.urgent = True
         self._began_ms = self._ports.clock.monotonic_ms()
-        self._patience_task.wake(PATIENCE_MS)
+        self._replica_wait_task.wake(REPLICA_WAIT_MS)
 
-    def _lose_patience(self) -> float | None:
-        """After `PATIENCE_MS`, finish the suspect partitions that wait only for unreachable replicas."""
+    def _stop_waiting_for_replicas(self) -> float | None:
+        """After `REPLICA_WAIT_MS`, finish the suspect partitions that wait only for unreachable replicas."""
         if self._view.serves:
-            self._look_at(list(self.partitions))
+            self._finish_if_complete(list(self.partitions))
             return None
         return SERVING_INTERVAL_MS
 
@@ -135,7 +136,7 @@ class Bootstrap:
             self.partitions = {}
         self.urgent = bool(self.partitions)
         self._began_ms = self._ports.clock.monotonic_ms()
-        self._empty_peers, self._refusing = {}, {}
+        self._empty_peers, self._failing_peers = {}, {}
         if self.partitions:
             lost = [partition for partition in self.partitions if partition not in self._suspect]
             every = len(lost) == self._view.ring.partitions
@@ -152,17 +153,17 @@ class Bootstrap:
 
     def may_lack_writes(self, key: bytes) -> bool:
         """True if this node's record of a storage key may lack an acknowledged write."""
-        if not self.partitions and not self.owing:
+        if not self.partitions and not self.peers_with_hints:
             return False
         return self.may_lack_keys(key[0] << 8 | key[1], self._storage.trees.scheme_of(key))
 
     def may_lack_keys(self, partition: int, n: int) -> bool:
         """True if any key of a partition, in buckets of scheme `n`, may lack an acknowledged write here."""
-        return self.holds_back(partition, n) or any(map(self._peers.usable, self.owing))
+        return self.holds_back(partition, n) or any(map(self._peers.usable, self.peers_with_hints))
 
     def lacks_writes(self) -> bool:
         """True if any partition on this node may lack an acknowledged write."""
-        return bool(self.partitions) or any(map(self._peers.connected, self.owing))
+        return bool(self.partitions) or any(map(self._peers.connected, self.peers_with_hints))
 
     def holds_back(self, partition: int, n: int) -> bool:
         """True if reads must avoid this partition: it is bootstrapping, and buckets of scheme `n` have other
@@ -173,27 +174,29 @@ class Bootstrap:
         """Handle a peer's report on its store, which comes when it connects and when `introduce` asks for it."""
         # Wait only for hints held in this region. A read never promises to see other regions' latest writes.
         if self._ports.number in keeps_hints_for and self._view.is_near(peer):
-            self._owing_task.wake(OWING_INTERVAL_MS)
-            self.owing[peer] = True
+            self._hint_poll_task.wake(HINT_POLL_INTERVAL_MS)
+            self.peers_with_hints[peer] = True
         else:
-            self.owing.pop(peer, None)
+            self.peers_with_hints.pop(peer, None)
         self.urgent = bool(self.partitions)
         if not self.partitions:
             return
         if is_empty:
             self._empty_peers[peer] = True
         if all(number in self._empty_peers for number in self._view.other_numbers):
-            self.give_up()
+            self.finish_all()
 
     def _ask_again(self) -> float | None:
-        """Ask the peers in `owing` whether they still have hints. Disconnected ones are dropped until they
+        """Ask the peers in `peers_with_hints` whether they still have hints. Disconnected ones are dropped until they
         reconnect."""
-        self.owing = {
-            peer: True for peer in self.owing if peer in self._view.names and peer not in self._peers.disconnected
+        self.peers_with_hints = {
+            peer: True
+            for peer in self.peers_with_hints
+            if peer in self._view.names and peer not in self._peers.disconnected
         }
-        for peer in self.owing:
+        for peer in self.peers_with_hints:
             self.introduce(peer)
-        return OWING_INTERVAL_MS if self.owing else None
+        return HINT_POLL_INTERVAL_MS if self.peers_with_hints else None
 
     def on_compared(self, peer: int, partition: int, n: int, whole: bool) -> None:
         """Record that this node has copied all that it can of a partition of scheme `n` from `peer`.
@@ -207,14 +210,14 @@ class Bootstrap:
         placement = self._view.placements_of(n)[partition]
         if peer in placement.other_read_replicas or peer in placement.copies or not self._view.is_near(peer):
             compared[(peer, n)] = whole
-            if not self._compared:
-                self._ports.scheduler.call_soon(self._look_at_compared)
-            self._compared[partition] = True
+            if not self._just_compared:
+                self._ports.scheduler.call_soon(self._finish_just_compared)
+            self._just_compared[partition] = True
 
-    def _look_at_compared(self) -> None:
+    def _finish_just_compared(self) -> None:
         """End the bootstrap of the partitions just compared, where possible. Thousands may be checked in one batch."""
-        compared, self._compared = self._compared, {}
-        self._look_at([partition for partition in compared if partition in self.partitions])
+        compared, self._just_compared = self._just_compared, {}
+        self._finish_if_complete([partition for partition in compared if partition in self.partitions])
 
     def on_exchanged(self, peer: int, in_vain: bool) -> None:
         """Recheck all partitions after an anti-entropy exchange, since peers, the ring or a bucket's N may have
@@ -223,19 +226,21 @@ class Bootstrap:
         `in_vain` is true if `peer` refused or timed out before anything was compared.
         """
         if in_vain:
-            self._refusing[peer] = True
+            self._failing_peers[peer] = True
         else:
-            self._refusing.pop(peer, None)
-        self.urgent = self._look_at([partition for partition in self.partitions if partition not in self.held_back])
+            self._failing_peers.pop(peer, None)
+        self.urgent = self._finish_if_complete(
+            [partition for partition in self.partitions if partition not in self.held_back]
+        )
 
-    def _look_at(self, partitions: list[int]) -> bool:
+    def _finish_if_complete(self, partitions: list[int]) -> bool:
         """End the bootstrap of each of `partitions` that has been compared with enough replicas.
 
         Returns True if a remaining one is waiting for a reachable replica, so that another exchange would help.
         """
         if not self._view.serves:
             return True
-        out_of_reach = self._out_of_reach()
+        out_of_reach = self._unreachable_replicas()
         in_reach = False
         for partition, awaited in self._awaited(partitions, out_of_reach).items():
             if awaited:
@@ -255,7 +260,7 @@ class Bootstrap:
         """The replicas with which each of `partitions` must still be compared, the reachable ones first."""
         view = self._view
         gone = [self._ports.number, *view.ring.stopped]
-        patient = self._ports.clock.monotonic_ms() - self._began_ms < PATIENCE_MS
+        patient = self._ports.clock.monotonic_ms() - self._began_ms < REPLICA_WAIT_MS
         of_n = {scheme: view.quorums_read(scheme) for scheme in self._storage.trees.schemes()}
         found: dict[int, list[int]] = {}
         for partition in partitions:
@@ -280,14 +285,16 @@ class Bootstrap:
             found[partition] = awaited
         return found
 
-    def _out_of_reach(self) -> list[int]:
-        return [peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._refusing]
+    def _unreachable_replicas(self) -> list[int]:
+        return [
+            peer for peer in self._view.other_numbers if not self._peers.usable(peer) or peer in self._failing_peers
+        ]
 
     def waits_for(self) -> list[int]:
         """The unreachable members that block the bootstrap of a partition that waits for no reachable one."""
         if not self.partitions or not self._view.serves:
             return []
-        out_of_reach = self._out_of_reach()
+        out_of_reach = self._unreachable_replicas()
         missing: dict[int, None] = {}
         for awaited in self._awaited(self.partitions, out_of_reach).values():
             if awaited and awaited[0] in out_of_reach:
@@ -299,7 +306,7 @@ class Bootstrap:
         if self.partitions.pop(partition, None) is not None and not self.partitions:
             self._finished()
 
-    def give_up(self) -> None:
+    def finish_all(self) -> None:
         """End the bootstrap of all partitions, because no peer has anything that this node lacks."""
         self.urgent = False
         if self.partitions:

@@ -93,7 +93,7 @@ class HintStore:
         new = DecodedHint(Hint(flags & ~(FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS), actor, body), record_of_peer(body))
         self._values.require(key, new.record)
         if old is not None:
-            new = self._merged(key, old, new)
+            new = self._merge_hints(key, old, new)
         stored = pack_hint(stored_key, new.hint)
         if len(new.hint.body) > EXCHANGE_RECORD_BYTES_MAX:
             self._ports.count("hints_refused")
@@ -109,7 +109,7 @@ class HintStore:
             stored_key, stored, bool(flags & FLAG_FSYNC) if synced is None else synced, callback, argument
         )
 
-    def _merged(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
+    def _merge_hints(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
         """Merge a new hint into the stored one. All siblings are kept, and the replica resolves them on delivery."""
         record, actor = self._values.merged(key, old.record, new.record), new.hint.actor
         if remembers(old.hint.actor, old.record.clock, record.clock):

@@ -62,7 +62,7 @@ class Forest:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
         self.leaf_count = leaf_count
         self._leaves: list[Any] = [0] * (partitions * leaf_count)
-        self._nothing = [0] * leaf_count
+        self._zero_leaves = [0] * leaf_count
         self.roots: list[Any] = [0] * partitions
         """Sums are typed `Any`, which spares compiled code from converting each 64-bit integer."""
         self._shift = leaf_count.bit_length() - 1
@@ -89,7 +89,7 @@ class Forest:
         start = partition * self.leaf_count
         return self._leaves[start : start + self.leaf_count]
 
-    def plant(self, partition: int, leaves: Sequence[int]) -> None:
+    def set_leaves(self, partition: int, leaves: Sequence[int]) -> None:
         assert len(leaves) == self.leaf_count, "a forest only ever has the size it was made with"
         start = partition * self.leaf_count
         self._leaves[start : start + self.leaf_count] = leaves
@@ -97,7 +97,7 @@ class Forest:
 
     def clear(self, partition: int) -> None:
         start = partition * self.leaf_count
-        self._leaves[start : start + self.leaf_count] = self._nothing
+        self._leaves[start : start + self.leaf_count] = self._zero_leaves
         self.roots[partition] = 0
 
     def absorb(self, other: Forest) -> None:
@@ -108,11 +108,11 @@ class Forest:
             theirs = other.leaves(partition)
             if not self.empty(partition):
                 theirs = list(map(xor, theirs, self.leaves(partition)))
-            self.plant(partition, theirs)
+            self.set_leaves(partition, theirs)
 
     def empty(self, partition: int) -> bool:
         start = partition * self.leaf_count
-        return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._nothing
+        return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._zero_leaves
 
 
 def leaf_of(key: bytes, leaf_count: int) -> int:

@@ -15,7 +15,7 @@ from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PlainPutRequest, PutResult
 from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import remembers, unobstructed, vouches
+from quorate.dynamo.versions.actor import remembers, reusable_actor, vouches
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
@@ -99,7 +99,7 @@ class NewVersions:
         if record is None or not marker:
             marker = self._epochs.mint()
             return marker, marker
-        actor = marker if replaced is None else unobstructed(marker, record, replaced)
+        actor = marker if replaced is None else reusable_actor(marker, record, replaced)
         if not actor or record.clock.get(actor, 0) > COUNTER_MAX:
             actor = self._epochs.mint()
         return actor, marker

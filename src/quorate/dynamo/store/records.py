@@ -70,7 +70,7 @@ class RecordStore:
             if self.damage.lost_ranges:
                 self.damage.check_absent(key)
             return None
-        found = self._checked(key, stored)
+        found = self._check_stored(key, stored)
         if remember:
             self._cache.put(key, found)
         return found
@@ -80,12 +80,12 @@ class RecordStore:
         found: list[Stored | None] = []
         for place, stored in enumerate(self._commits.get_many(keys)):
             try:
-                found.append(None if stored is None else self._checked(keys[place], stored))
+                found.append(None if stored is None else self._check_stored(keys[place], stored))
             except DamagedRecord:
                 found.append(None)
         return found
 
-    def _checked(self, key: bytes, stored: bytes) -> Stored:
+    def _check_stored(self, key: bytes, stored: bytes) -> Stored:
         try:
             found = unpack(key, stored)
         except DamagedRecord:

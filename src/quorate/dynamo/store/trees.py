@@ -68,7 +68,7 @@ class Trees:
         self._cache = cache
         self.partitions = view.ring.partitions
         self.leaf_count = leaves_per_partition(self.partitions)
-        self._unhashed: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
+        self._partitions_to_rebuild: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
         """The partitions to rebuild, in order, each with the last storage key that the walk has read."""
         self._damaged: dict[bytes, None] = {}
         """The keys of known damaged records, oldest first. The list is capped: rediscovering one only costs a
@@ -76,21 +76,21 @@ class Trees:
         self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
         self._costly = True
         """True if the walk's last step read any records. If not, its next step needs no budget for background work."""
-        self._moving: dict[int, None] = {}
+        self._partitions_to_move: dict[int, None] = {}
         """The partitions in which records have yet to be moved to the trees of another scheme."""
-        self._moved: dict[bytes, Scheme] = {}
+        self._former_schemes: dict[bytes, Scheme] = {}
         """Maps each bucket whose records are being moved to the scheme whose trees still hold them."""
         self.default_scheme, self.special = self._schemes()
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
         self.journal = Journal(ports.engine, commits, self.partitions, ports.options.journal_bytes_max)
-        self._take_shape({})
+        self._apply_schemes({})
 
     # --- queries ---
 
     def ready(self, partition: int, n: int) -> bool:
         """True if the tree of this partition and scheme is exact now."""
-        resting = partition not in self._unhashed and partition not in self._moving
+        resting = partition not in self._partitions_to_rebuild and partition not in self._partitions_to_move
         return resting and n in self.forests and not self._read_only_mode.broken
 
     def tree(self, partition: int, n: int) -> HashTree:
@@ -105,7 +105,9 @@ class Trees:
     def empty(self) -> bool:
         """True if it is certain that this node holds no record."""
         return (
-            not self._unhashed and not self._moving and not any(any(forest.roots) for forest in self.forests.values())
+            not self._partitions_to_rebuild
+            and not self._partitions_to_move
+            and not any(any(forest.roots) for forest in self.forests.values())
         )
 
     def schemes(self) -> list[Scheme]:
@@ -124,13 +126,15 @@ class Trees:
 
     def holds_nothing(self, partition: int, scheme: Scheme) -> bool:
         """True if it is certain that a partition holds no record of the buckets of `scheme`."""
-        return partition not in self._unhashed and self.forests[scheme].empty(partition)
+        return partition not in self._partitions_to_rebuild and self.forests[scheme].empty(partition)
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that describes the trees."""
         return {
             "partitions": self.partitions,
-            "ready": 0 if self._read_only_mode.broken else self.partitions - len({**self._unhashed, **self._moving}),
+            "ready": 0
+            if self._read_only_mode.broken
+            else self.partitions - len({**self._partitions_to_rebuild, **self._partitions_to_move}),
             "damaged_records": len(self._damaged),
         }
 
@@ -142,7 +146,7 @@ class Trees:
         if unhashed is None and not self._ports.engine.report.fresh:
             self.rebuild_all()
             return
-        self._unhashed = {}
+        self._partitions_to_rebuild = {}
         for partition in unhashed or []:
             self._discard(partition)
         self._walk_soon()
@@ -150,7 +154,7 @@ class Trees:
     def inexact_partitions(self) -> list[int]:
         """The partitions whose trees are not ready, or leave out a damaged record."""
         damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged)
-        return list({**self._unhashed, **self._moving, **damaged})
+        return list({**self._partitions_to_rebuild, **self._partitions_to_move, **damaged})
 
     def rebuild(self, partition: int) -> None:
         """Rebuild the trees of a partition from its records, in the background."""
@@ -178,7 +182,7 @@ class Trees:
     def _rebuild_around(self, key: bytes) -> None:
         """Rebuild the partition of `key`, unless a running rebuild has yet to reach the key."""
         partition = key[0] << 8 | key[1]
-        walked = self._unhashed.get(partition)
+        walked = self._partitions_to_rebuild.get(partition)
         if walked is None or key <= walked:
             self.rebuild(partition)
 
@@ -187,26 +191,26 @@ class Trees:
         default, special = self._schemes()
         if (default, special) == (self.default_scheme, self.special):
             return
-        unfinished = [*self._unhashed, *self._moving]
+        unfinished = [*self._partitions_to_rebuild, *self._partitions_to_move]
         former_default, former = self.default_scheme, self.special
         self.default_scheme, self.special = default, special
         heirs = {former_default: default}
         for bucket, scheme in former.items():
             heirs.setdefault(scheme, special.get(bucket, default))
-        self._take_shape(heirs)
-        self._moved = {}
+        self._apply_schemes(heirs)
+        self._former_schemes = {}
         for bucket in {**former, **special}:
             holder = heirs[former.get(bucket, former_default)]
             if holder != special.get(bucket, default):
-                self._moved[bucket] = holder
-        holders = dict.fromkeys(self._moved.values())
+                self._former_schemes[bucket] = holder
+        holders = dict.fromkeys(self._former_schemes.values())
         held = [
             partition
             for partition in range(self.partitions)
             if not all(self.forests[scheme].empty(partition) for scheme in holders)
         ]
-        self._moving = dict.fromkeys(held)
-        for partition in unfinished if len(self._moved) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
+        self._partitions_to_move = dict.fromkeys(held)
+        for partition in unfinished if len(self._former_schemes) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
             self._discard(partition)
         self.journal.is_unsaved = [True] * self.partitions
         self._task.wake()
@@ -219,7 +223,7 @@ class Trees:
         named = self._view.named()
         return default, {bucket: named[bucket].scheme for bucket in sorted(named) if named[bucket].scheme != default}
 
-    def _take_shape(self, heirs: dict[Scheme, Scheme]) -> None:
+    def _apply_schemes(self, heirs: dict[Scheme, Scheme]) -> None:
         """Create one forest for each current scheme. `heirs` maps each old scheme to the new one that gets its
         trees."""
         before, self.forests = self.forests, {}
@@ -238,20 +242,20 @@ class Trees:
         """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
         damaged record."""
         self.journal.add(key, delta)
-        if self.special or self._unhashed or self._moving or self._damaged:
-            self._update_with_care(key, delta)
+        if self.special or self._partitions_to_rebuild or self._partitions_to_move or self._damaged:
+            self._update_during_walk(key, delta)
         else:
             self._default.update(key, delta)
 
-    def _update_with_care(self, key: bytes, delta: int) -> None:
+    def _update_during_walk(self, key: bytes, delta: int) -> None:
         if self._damaged and key in self._damaged:
             del self._damaged[key]
         partition = key[0] << 8 | key[1]
-        walked = self._unhashed.get(partition)
+        walked = self._partitions_to_rebuild.get(partition)
         if walked is None or key <= walked:
             scheme = self.scheme_of(key)
-            if partition in self._moving:
-                scheme = self._moved.get(bucket_name(key[3 : 3 + key[2]]), scheme)
+            if partition in self._partitions_to_move:
+                scheme = self._former_schemes.get(bucket_name(key[3 : 3 + key[2]]), scheme)
             self.forests[scheme].update(key, delta)
 
     def _remember_damaged(self, key: bytes) -> None:
@@ -263,18 +267,18 @@ class Trees:
         """Empty the trees of a partition, so that the walk rebuilds them from its first key."""
         for forest in self.forests.values():
             forest.clear(partition)
-        self._moving.pop(partition, None)
-        self._unhashed[partition] = b""
+        self._partitions_to_move.pop(partition, None)
+        self._partitions_to_rebuild[partition] = b""
         self.journal.invalidate(partition)
 
     # --- the walk ---
 
     def _walk_soon(self) -> None:
-        if self._unhashed or self._moving:
+        if self._partitions_to_rebuild or self._partitions_to_move:
             self._task.wake()
 
     def _progress(self) -> str:
-        return f"partitions left: {len(self._unhashed) + len(self._moving):,}"
+        return f"partitions left: {len(self._partitions_to_rebuild) + len(self._partitions_to_move):,}"
 
     def _walk(self) -> float | None:
         """Take one step of the moves and rebuilds, with as many records as the budget for background work allows."""
@@ -287,39 +291,42 @@ class Trees:
             return self._background.delay_ms()
         time = Slice(self._ports.engine)
         left = limit = granted * SCAN_RECORDS_PER_OPERATION
-        for partition in list(islice(self._moving, STEP_PARTITIONS_MAX)):
+        for partition in list(islice(self._partitions_to_move, STEP_PARTITIONS_MAX)):
             left -= self._move(partition)
             if left <= 0 or time.is_over():
                 break
-        for partition in list(islice(self._unhashed, STEP_PARTITIONS_MAX)):
+        for partition in list(islice(self._partitions_to_rebuild, STEP_PARTITIONS_MAX)):
             if left <= 0 or time.is_over():
                 break
-            left -= self._walk_on(partition, left, time)
+            left -= self._continue_walk(partition, left, time)
         self._costly = left < limit
-        if self._unhashed or self._moving:
+        if self._partitions_to_rebuild or self._partitions_to_move:
             return time.rest_ms()
         self.journal.request_checkpoint()
         return None
 
-    def _walk_on(self, partition: int, limit: int, time: Slice) -> int:
+    def _continue_walk(self, partition: int, limit: int, time: Slice) -> int:
         """Add up to `limit` records of a partition to its trees. Returns their count, or `limit` if more follow."""
-        walked = self._unhashed[partition]
+        walked = self._partitions_to_rebuild[partition]
         begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
         digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit, time)
         for key, digest in digests.items():
             if digest:
                 self.forests[self.scheme_of(key)].update(key, digest)
         if last:
-            self._unhashed[partition] = last
+            self._partitions_to_rebuild[partition] = last
             return limit
-        del self._unhashed[partition]
+        del self._partitions_to_rebuild[partition]
         self.journal.is_unsaved[partition] = True
         return len(digests)
 
     def _move(self, partition: int) -> int:
-        """Move one partition's records of the buckets in `_moved` to their new trees. Returns how many were read."""
+        """Move one partition's records of the buckets in `_former_schemes` to their new trees. Returns how many were
+        read."""
         count = 0
-        moved = {one: holder for bucket, holder in self._moved.items() for one in bucket_prefixes(partition, bucket)}
+        moved = {
+            one: holder for bucket, holder in self._former_schemes.items() for one in bucket_prefixes(partition, bucket)
+        }
         for prefix, holder in moved.items():
             damaged = self._holds_damaged(prefix)
             digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
@@ -331,7 +338,7 @@ class Trees:
             for key, digest in digests.items():
                 self.forests[holder].update(key, digest)
                 self.forests[self.scheme_of(key)].update(key, digest)
-        del self._moving[partition]
+        del self._partitions_to_move[partition]
         self.journal.is_unsaved[partition] = True
         return count
 

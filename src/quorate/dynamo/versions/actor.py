@@ -16,8 +16,8 @@ write to the key by that actor and by the node's later ones, so a put may reuse 
 The last rule also separates several records of one key on one store, such as hints for different replicas.
 
 A put does not reuse an actor that has a sibling which the writer has not seen: the context in the reply would cover
-that sibling. It takes another actor (`unobstructed`). So each sibling is its actor's latest write, and a store adds no
-more entries to a clock than the key had siblings at one time.
+that sibling. It takes another actor (`reusable_actor`). So each sibling is its actor's latest write, and a store adds
+no more entries to a clock than the key had siblings at one time.
 
 Rejected: an epoch stored with each key, which would be lost with the key; random epochs, which allow no floor.
 """
@@ -82,7 +82,7 @@ def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
     return True
 
 
-def unobstructed(marker: Actor, record: Record, seen: VersionVector) -> Actor:
+def reusable_actor(marker: Actor, record: Record, seen: VersionVector) -> Actor:
     """Return an actor that a put may reuse, or 0 if there is none.
 
     It is `marker` or a later actor of the same member, and the writer has `seen` all of its writes in `record`.

@@ -25,7 +25,7 @@ def alias_of(actor: int, counter: int) -> int:
     return xxh3_64_intdigest(b"%d %d" % (actor, counter)) % (ALIAS_END - 1) + 1
 
 
-def aliased(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
+def with_aliases(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
     """Return `siblings` for encoding: each has its alias as its actor, if `clock` has that alias. `clock` must be
     sorted."""
     for first in clock:

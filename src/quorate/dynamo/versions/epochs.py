@@ -28,7 +28,7 @@ EPOCHS_SKIPPED_MAX = 131_072
 EPOCHS_MARGIN = 32_768
 
 
-class _Persisted(msgspec.Struct, array_like=True):
+class _StoredEpochs(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
@@ -46,7 +46,7 @@ class Epochs:
         self._clock = clock
         self._rng = rng
         self._on_failure = on_failure
-        self._reserving = False
+        self._is_reserving = False
         self._ceiling = 0
         """The highest ceiling that has been written to the engine."""
         self._former_floor = 0
@@ -56,13 +56,13 @@ class Epochs:
         if raw is None:
             self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
         else:
-            persisted = msgspec.msgpack.decode(raw, type=_Persisted)
+            persisted = msgspec.msgpack.decode(raw, type=_StoredEpochs)
             self.born = self._above(persisted.ceiling, engine.report.witness == Witness.AGREES)
             self.floor, self._former_floor = persisted.floor, persisted.former_floor
-            self._judge(engine.report, persisted.ceiling)
+            self._raise_floor_if_suspect(engine.report, persisted.ceiling)
         self._counter = EpochCounter(member, self.born)
 
-    def _judge(self, report: OpenReport, ceiling: int) -> None:
+    def _raise_floor_if_suspect(self, report: OpenReport, ceiling: int) -> None:
         """Raise the floor if `report` shows that the store may have lost writes.
 
         The floor is written immediately, because the next fsync erases the evidence of the loss.
@@ -83,7 +83,7 @@ class Epochs:
     def mint(self) -> int:
         """Return a new actor. Raises `Overloaded` if no reserved epoch is left."""
         if self._counter.needs_reservation(EPOCHS_MARGIN):
-            if not self._reserving:
+            if not self._is_reserving:
                 self._reserve()
             if self._counter.needs_reservation(1):
                 raise Overloaded("this node is waiting for its disk before it can assign versions; try again shortly")
@@ -122,7 +122,7 @@ class Epochs:
         def reserved(durable: bool) -> None:
             if durable and counter.next_epoch > self._counter.next_epoch:
                 counter.reserve(EPOCHS_PER_BLOCK)
-                self._counter, self._reserving = counter, False
+                self._counter, self._is_reserving = counter, False
             done()
 
         self._make_durable(counter.ceiling + EPOCHS_PER_BLOCK, reserved)
@@ -144,13 +144,13 @@ class Epochs:
             return ceiling  # The wall clock is wrong, but the stored ceiling is enough to resume.
 
     def _reserve(self) -> None:
-        self._reserving = True
+        self._is_reserving = True
         counter = self._counter
 
         def reserved(durable: bool) -> None:
             # Ignore the reservation if the counter was replaced during the fsync.
             if durable and counter is self._counter:
-                self._reserving = False
+                self._is_reserving = False
                 counter.reserve(EPOCHS_PER_BLOCK)
                 ready, self._ready = self._ready, lambda: None
                 ready()
@@ -173,5 +173,5 @@ class Epochs:
 
     def _write(self, ceiling: int) -> None:
         self._ceiling = ceiling
-        document = sealed(msgspec.msgpack.encode(_Persisted(ceiling, self.floor, self._former_floor)))
+        document = sealed(msgspec.msgpack.encode(_StoredEpochs(ceiling, self.floor, self._former_floor)))
         self._engine.write([(Space.META, EPOCH_KEY, document)])

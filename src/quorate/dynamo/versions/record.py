@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from quorate.base.errors import PeerError
-from quorate.dynamo.versions.aliases import ALIAS_END, aliased, restore_actors
+from quorate.dynamo.versions.aliases import ALIAS_END, restore_actors, with_aliases
 from quorate.dynamo.versions.record_types import (
     BY_BUCKET,
     EMPTY_CONTEXT,
@@ -65,7 +65,7 @@ def encode_record(record: Record) -> bytes:
         clock = dict(sorted(clock.items()))
         record = Record(clock, record.siblings, record.elements)
     siblings = record.siblings
-    encoded = aliased(clock, siblings)
+    encoded = with_aliases(clock, siblings)
     if encoded is not siblings:
         record = Record(clock, encoded, record.elements)
     return _encode(record)

@@ -38,11 +38,13 @@ def uncovered_partitions(
     `copies` maps each member in the backup to the partitions that it was still bootstrapping. `receiving` lists the
     members that were receiving hints. If `regions` is given, only writes acknowledged in those regions count.
     """
-    found = [_uncovered(metadata, region, copies, receiving) for region in regions or regions_of(metadata.ring)]
+    found = [
+        _uncovered_in_region(metadata, region, copies, receiving) for region in regions or regions_of(metadata.ring)
+    ]
     return sum(map(any, zip(*found, strict=True)))
 
 
-def _uncovered(
+def _uncovered_in_region(
     metadata: ClusterMetadata, region: str, copies: Mapping[int, Collection[int]], receiving: Collection[int]
 ) -> list[bool]:
     """For each partition, whether these copies may lack a write that was acknowledged in `region`."""

@@ -13,7 +13,7 @@ from itertools import zip_longest
 
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.values.registers.register_types import NO_BALLOT
-from quorate.values.registers.registers import Merge, decode_register, joined
+from quorate.values.registers.registers import Merge, decode_register, merge_encoded
 from quorate.values.versions.algebra import sync
 
 StoredRecord = tuple[bytes, bytes]
@@ -51,7 +51,7 @@ def merged_records(
         if len(bodies) == 1:
             yield key, bodies[0]
         else:
-            yield key, (joined if is_register(key) else _synced)(bodies, partial(merge, key))
+            yield key, (merge_encoded if is_register(key) else _merge_copies)(bodies, partial(merge, key))
 
 
 def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[bytes], list[int]]:
@@ -67,7 +67,7 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
     return key, bodies, numbers
 
 
-def _synced(bodies: Sequence[bytes], merge: Merge) -> bytes:
+def _merge_copies(bodies: Sequence[bytes], merge: Merge) -> bytes:
     """Merge the copies of a key whose bucket does not have `conflicts=none`. Some copies may still carry a Paxos ballot
     from when it did. Among those, only the highest ballot counts."""
     copies = [decode_register(body) for body in bodies]

@@ -54,7 +54,7 @@ class SlowCommand:
         self.client = client
 
 
-def shortened(arguments: list[bytes]) -> list[bytes]:
+def truncate_arguments(arguments: list[bytes]) -> list[bytes]:
     """Truncate a command's arguments as Redis does in its slow log."""
     kept = arguments if len(arguments) <= ARGUMENTS_MAX else arguments[: ARGUMENTS_MAX - 1]
     shown: list[bytes] = []
@@ -99,16 +99,16 @@ class CommandLog:
         if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.logged_ms < DIRECT_INTERVAL_MS:
             return
         usage.logged_ms = unix_ms
-        shown = [arguments[0], b"(redacted)"] if usage.name in SECRET else shortened(arguments)
+        shown = [arguments[0], b"(redacted)"] if usage.name in SECRET else truncate_arguments(arguments)
         entry = SlowCommand(self._next_number, unix_ms, int(duration_ms * 1000), shown, address, client)
         self._next_number += 1
         self.entries.appendleft(entry)
-        self.keep(self.entries_max)
+        self.trim_to(self.entries_max)
         before = usage.slowest
         if before is None or before.duration_us <= entry.duration_us or unix_ms - before.unix_ms > SLOWEST_KEPT_MS:
             usage.slowest = entry
 
-    def keep(self, entries_max: int) -> None:
+    def trim_to(self, entries_max: int) -> None:
         self.entries_max = entries_max
         while len(self.entries) > entries_max:
             self.entries.pop()

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
-from quorate.metadata.paxos.ledger import Held, Ledger, Memory
+from quorate.metadata.paxos.ledger import HeldReply, Ledger, Memory
 from quorate.metadata.paxos.protocol import (
     ROUND_MAX,
     Accept,
@@ -37,7 +37,7 @@ class Acceptor:
         forgetful = state.doubted or state.memory in (Memory.LOST, Memory.ABSTAINING)
         return self.number in state.ring.voters and not forgetful
 
-    def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
+    def on_prepare(self, sender: int, message: Prepare) -> HeldReply[Reply]:
         """Promise the message's ballot, or refuse. Raises `PeerError` if no correct proposer would send the message."""
         refused = self._refused(sender, message)
         if refused is not None:
@@ -46,7 +46,7 @@ class Acceptor:
         self._ledger.change(replace(state, promised=message.ballot))
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
-    def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
+    def on_accept(self, sender: int, message: Accept) -> HeldReply[Reply]:
         """Vote for the proposed ring, or refuse. Raises `PeerError` for an invalid ring, or a second one in a
         ballot."""
         refused = self._refused(sender, message)
@@ -61,7 +61,7 @@ class Acceptor:
         self._ledger.change(replace(state, promised=message.ballot, accepted=Accepted(message.ballot, value)))
         return self._ledger.hold(Assent(message.base, message.ballot))
 
-    def _refused(self, sender: int, message: Prepare | Accept) -> Held[Reply] | None:
+    def _refused(self, sender: int, message: Prepare | Accept) -> HeldReply[Reply] | None:
         state, base, ballot = self._ledger.now, message.base, message.ballot
         if ballot.member != sender or not 1 <= ballot.round <= ROUND_MAX:
             raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.metadata.paxos import voting_rights
 from quorate.metadata.paxos.acceptor import Acceptor
-from quorate.metadata.paxos.ledger import Held, Ledger, LedgerState, Memory, forgotten
+from quorate.metadata.paxos.ledger import HeldReply, Ledger, LedgerState, Memory, forgotten
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.protocol import (
     NO_BALLOT,
@@ -74,16 +74,16 @@ class RingChain:
         return Memory(self._ledger.now.memory)
 
     @property
-    def doubted(self) -> bool:
+    def may_be_restored(self) -> bool:
         """True while it is unknown whether the store was restored from a backup. The node then does not vote."""
         return self._ledger.now.doubted
 
-    def doubt(self, doubted: bool) -> Held[None]:
+    def doubt(self, doubted: bool) -> HeldReply[None]:
         """Record whether the store is suspected of having been restored from a backup."""
         self._ledger.change(replace(self._ledger.now, doubted=doubted))
         return self._ledger.hold(None)
 
-    def forget(self) -> Held[None]:
+    def forget(self) -> HeldReply[None]:
         """Record that the store was restored from a backup, so the votes cast since that backup are unknown."""
         self._ledger.change(forgotten(self._ledger.now))
         return self._ledger.hold(None)
@@ -93,7 +93,7 @@ class RingChain:
         """True if the store started empty in an existing cluster, and no member with data has answered yet."""
         return self._ledger.now.wiped
 
-    def be_reminded(self) -> Held[None]:
+    def clear_wiped(self) -> HeldReply[None]:
         """Record that a member with data has answered, so this store no longer counts as `wiped`."""
         self._ledger.change(replace(self._ledger.now, wiped=False))
         return self._ledger.hold(None)
@@ -104,12 +104,12 @@ class RingChain:
         return self.memory in (Memory.LOST, Memory.ABSTAINING)
 
     @property
-    def unfinished(self) -> RingValue | None:
+    def undecided_ring(self) -> RingValue | None:
         """The ring that this node has voted for but not seen decided, or None."""
         accepted = self._ledger.now.accepted
         return None if accepted is None else accepted.value
 
-    def learn(self, ring: RingValue) -> Held[Verdict]:
+    def learn(self, ring: RingValue) -> HeldReply[Verdict]:
         """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
         Even for a known ring, the caller must sync before using the result, because that ring may not be durable yet.
@@ -122,17 +122,17 @@ class RingChain:
         ring = self.confirmed
         return ring if ring.position > known.position else None
 
-    def on_prepare(self, sender: int, message: Prepare) -> Held[Reply]:
+    def on_prepare(self, sender: int, message: Prepare) -> HeldReply[Reply]:
         """Adopt the ring that the message brings, if any, and let the acceptor answer. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_prepare(sender, message)
 
-    def on_accept(self, sender: int, message: Accept) -> Held[Reply]:
+    def on_accept(self, sender: int, message: Accept) -> HeldReply[Reply]:
         """Adopt the ring that the message brings, if any, and let the acceptor vote. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_accept(sender, message)
 
-    def begin(self, value: RingValue, above: Ballot = NO_BALLOT) -> Held[Proposer]:
+    def begin(self, value: RingValue, above: Ballot = NO_BALLOT) -> HeldReply[Proposer]:
         """Start an attempt to have `value` decided as the next ring, with a ballot higher than `above`.
 
         Raises `CallerError` if `value` does not follow the current ring. Raises `Unavailable` if this node may not
@@ -153,7 +153,7 @@ class RingChain:
         self._attempt = Proposer(state.ring, ballot, value, state.accepted)
         return self._ledger.hold(self._attempt)
 
-    def force(self, value: RingValue) -> Held[Announcement]:
+    def force(self, value: RingValue) -> HeldReply[Announcement]:
         """Adopt `value` without a vote, because an operator has declared the majority lost.
 
         The operator must ensure that no other node decides or forces a ring. Raises `CallerError` unless `value`
@@ -178,20 +178,20 @@ class RingChain:
             return RecoveryAnswer(question.base, question.nonce, False, self.news_for(question.base))
         if state.wiped:
             return RecoveryAnswer(question.base, question.nonce, False)
-        counting = self._attempt is not None and self._attempt.counting
+        counting = self._attempt is not None and self._attempt.awaits_votes
         lost = self.memory in (Memory.LOST, Memory.FOUNDING)
         blank = self._acceptor.may_vote and not lost and state.accepted is None
         quiet = state.accepted is None and not counting
         return RecoveryAnswer(question.base, question.nonce, blank, None, quiet, lost, state.promised)
 
-    def recover(self, recovery: RecoveryRound) -> Held[None]:
+    def recover(self, recovery: RecoveryRound) -> HeldReply[None]:
         """Store what the other voters' answers in `recovery` prove about this node's right to vote.
 
         Does nothing if the node has since learned a newer ring, or may vote again already.
         """
-        assert recovery.brings_something and recovery.number == self.number
+        assert recovery.has_result and recovery.number == self.number
         if self.is_recovering and recovery.base.id == self.ring.id:
-            self._ledger.change(voting_rights.recovered(self._ledger.now, recovery))
+            self._ledger.change(voting_rights.state_after_recovery(self._ledger.now, recovery))
         return self._ledger.hold(None)
 
     def _adopt(self, ring: RingValue) -> Verdict:
@@ -205,7 +205,9 @@ class RingChain:
             return Verdict.KNOWN if ring == known else Verdict.FORKED
         if ring.position < known.position:
             return Verdict.OLDER
-        self._ledger.change(replace(voting_rights.adopted(self._ledger.now, ring), doubted=self.doubted))
+        self._ledger.change(
+            replace(voting_rights.state_after_adoption(self._ledger.now, ring), doubted=self.may_be_restored)
+        )
         return Verdict.ADOPTED
 
     def _catch_up(self, sender: int, message: Prepare | Accept) -> None:

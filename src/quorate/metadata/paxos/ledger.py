@@ -1,7 +1,7 @@
 """The durable state of the ring's Paxos, and the replies that must wait for it.
 
 If a vote left the node before it was on disk, a crash could undo it, and a version could be decided twice. So the Paxos
-classes wrap each reply in a `Held`, which releases the reply only after the state behind it is saved.
+classes wrap each reply in a `HeldReply`, which releases the reply only after the state behind it is saved.
 
 The newest ring and the votes on its successor are saved as one value, so a crash cannot separate them. The saved ring
 is never replaced by an older one. While the ring stays the same, the promised ballot never decreases.
@@ -88,17 +88,18 @@ class Ledger:
             self.now = state
             self.serial += 1
 
-    def hold(self, reply: T) -> Held[T]:
+    def hold(self, reply: T) -> HeldReply[T]:
         """Wrap a `reply` that may be sent only when the current state is durable."""
-        return Held(self, reply, self.serial)
+        return HeldReply(self, reply, self.serial)
 
-    def free(self, reply: T) -> Held[T]:
+    def free(self, reply: T) -> HeldReply[T]:
         """Wrap a `reply` that need not wait, because it promises nothing that a crash could undo."""
-        return Held(self, reply, 0)
+        return HeldReply(self, reply, 0)
 
 
-class Held(Generic[T]):
-    """A reply that must wait for the disk. Call `take`, sync the state that it returns, and get the reply from `saved`.
+class HeldReply(Generic[T]):
+    """A reply that must wait for the disk. Call `state_to_sync`, sync the state that it returns, and get the reply from
+    `saved`.
 
     If the sync fails, the node cannot tell which promises are on disk. It must not vote again until it has restarted.
     """
@@ -110,7 +111,7 @@ class Held(Generic[T]):
         self._state: LedgerState | None = None
         self._taken_serial = 0
 
-    def take(self) -> LedgerState | None:
+    def state_to_sync(self) -> LedgerState | None:
         """Return the state to sync before calling `saved`, or None if the reply's state is durable already.
 
         This is always the newest state, so a late write cannot overwrite a newer one.
@@ -122,7 +123,7 @@ class Held(Generic[T]):
         return self._state
 
     def saved(self) -> T:
-        """Note that the state from `take` is durable, and return the reply."""
+        """Note that the state from `state_to_sync` is durable, and return the reply."""
         assert self._taken_serial >= self._serial, "the state was not even taken, so it cannot have been saved"
         if self._state is not None and self._taken_serial > self._ledger.durable_serial:
             self._ledger.durable, self._ledger.durable_serial = self._state, self._taken_serial

@@ -85,7 +85,7 @@ class Proposer:
         self._assents: list[int] | None = None
         """The voters that have accepted `value`. None during phase 1."""
         self._refusals: list[int] = []
-        self._abstaining: list[int] = []
+        self._abstainers: list[int] = []
         self._catch_ups: dict[int, int] = {}
         self._highest = ballot
 
@@ -115,18 +115,18 @@ class Proposer:
         return []
 
     @property
-    def proposing(self) -> bool:
+    def has_proposed(self) -> bool:
         """True once a value has been sent to the voters. Until then, the attempt cannot lead to a decision."""
         return self._assents is not None
 
     @property
-    def counting(self) -> bool:
+    def awaits_votes(self) -> bool:
         """True while this attempt has sent `Accept` and is still waiting for votes."""
         return self._assents is not None and self.outcome is None
 
     def on_timeout(self) -> None:
         if self.outcome is None:
-            self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstaining))
+            self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstainers))
 
     def _promised(self) -> list[Outgoing]:
         if len(self._promises) < majority(self.base.voters):
@@ -163,9 +163,9 @@ class Proposer:
         if sender not in self._refusals:
             self._refusals.append(sender)
             if refusal.reason == Reason.ABSTAINS:
-                self._abstaining.append(sender)
+                self._abstainers.append(sender)
         if len(self.base.voters) - len(self._refusals) < majority(self.base.voters):
-            self.outcome = Outcome(End.OUTBID, self._highest, abstaining=tuple(self._abstaining))
+            self.outcome = Outcome(End.OUTBID, self._highest, abstaining=tuple(self._abstainers))
         return []
 
 

@@ -53,21 +53,21 @@ class RecoveryRound:
         self.base = base
         self.newer: RingValue | None = None
         """The newest ring in any answer. The caller must adopt it, and start a new round."""
-        self._others = [voter for voter in base.voters if voter != number]
+        self._other_voters = [voter for voter in base.voters if voter != number]
         self._question = RecoveryQuestion(base.id, nonce)
-        self._blank: list[int] = []
-        self._quiet: list[int] = []
-        self._lost: list[int] = []
+        self._blank_voters: list[int] = []
+        self._quiet_voters: list[int] = []
+        self._lost_voters: list[int] = []
         self.promised = NO_BALLOT
         """The highest ballot that any voter has promised on `base`."""
 
     def questions(self) -> list[tuple[int, RecoveryQuestion]]:
-        return [(voter, self._question) for voter in self._others]
+        return [(voter, self._question) for voter in self._other_voters]
 
     def on_answer(self, sender: int, answer: RecoveryAnswer) -> None:
         if answer.base != self._question.base or answer.nonce != self._question.nonce:
             return
-        if sender not in self._others or answer.promised.round >= ROUND_MAX:
+        if sender not in self._other_voters or answer.promised.round >= ROUND_MAX:
             return
         ring = answer.ring
         if ring is not None:
@@ -77,7 +77,11 @@ class RecoveryRound:
                 self.newer = ring
             return
         self.promised = max(self.promised, answer.promised)
-        for said, those in ((answer.blank, self._blank), (answer.quiet, self._quiet), (answer.lost, self._lost)):
+        for said, those in (
+            (answer.blank, self._blank_voters),
+            (answer.quiet, self._quiet_voters),
+            (answer.lost, self._lost_voters),
+        ):
             if said and sender not in those:
                 those.append(sender)
 
@@ -85,33 +89,33 @@ class RecoveryRound:
     def done(self) -> bool:
         """True if it is certain that no successor of `base` was decided before this node lost its votes."""
         count = len(self.base.voters)
-        return len(self._blank) >= count - count // 2
+        return len(self._blank_voters) >= count - count // 2
 
     @property
     def memory(self) -> Memory | None:
         """The outcome that the answers justify (see the module docstring), or None if they do not suffice yet."""
         if self.done:
-            return Memory.RECOVERED if self.all_stand else Memory.ABSTAINING
-        nothing_to_remember = self.all_stand and len(self._lost) == len(self._others)
+            return Memory.RECOVERED if self.all_are_quiet else Memory.ABSTAINING
+        nothing_to_remember = self.all_are_quiet and len(self._lost_voters) == len(self._other_voters)
         return Memory.FOUNDING if nothing_to_remember else None
 
     @property
-    def brings_something(self) -> bool:
+    def has_result(self) -> bool:
         """True if the round has something to store: an outcome (`memory`), or the fact that all other voters were
         quiet."""
-        return self.memory is not None or self.all_stand
+        return self.memory is not None or self.all_are_quiet
 
     @property
-    def reminds(self) -> bool:
+    def has_intact_voter(self) -> bool:
         """True if a voter that is not wiped has answered, so that this node stops counting as wiped."""
-        return bool(self._blank or self._quiet or self._lost)
+        return bool(self._blank_voters or self._quiet_voters or self._lost_voters)
 
     @property
-    def heard(self) -> int:
+    def answer_count(self) -> int:
         """The number of other voters that have answered as blank or quiet."""
-        return len({*self._blank, *self._quiet})
+        return len({*self._blank_voters, *self._quiet_voters})
 
     @property
-    def all_stand(self) -> bool:
+    def all_are_quiet(self) -> bool:
         """True if all other voters have answered as quiet: they are at `base`, and know of no vote on its successor."""
-        return len(self._quiet) == len(self._others)
+        return len(self._quiet_voters) == len(self._other_voters)

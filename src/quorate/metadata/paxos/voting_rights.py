@@ -37,7 +37,7 @@ from quorate.metadata.paxos.recovery import RecoveryRound
 from quorate.metadata.placement.stages import FORCED_VERSIONS
 
 
-def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
+def state_after_adoption(state: LedgerState, ring: RingValue) -> LedgerState:
     """Return the Paxos state after adopting the newer `ring`. The result's `memory` says whether the member may
     vote."""
     memory, known = Memory(state.memory), state.ring
@@ -45,7 +45,7 @@ def adopted(state: LedgerState, ring: RingValue) -> LedgerState:
     if memory is Memory.WHOLE:
         return LedgerState(ring, memory)
     if ring.forced > known.forced:
-        return recovered_by_force(ring) if _is_younger(state, ring) else LedgerState(ring, Memory.LOST)
+        return state_after_forced_recovery(ring) if _is_younger(state, ring) else LedgerState(ring, Memory.LOST)
     if memory is Memory.LOST or (memory is Memory.FOUNDING and ring.version > known.version + 1):
         return LedgerState(ring, Memory.LOST)
     return LedgerState(ring, Memory.RECOVERED, younger_from=_younger_from(state))
@@ -55,15 +55,15 @@ def forced(state: LedgerState, ring: RingValue) -> LedgerState:
     """Return the Paxos state after this member forces `ring`. The ring is new, so the member has no votes on it to
     forget."""
     memory = Memory(state.memory)
-    return LedgerState(ring, memory) if memory is Memory.WHOLE else recovered_by_force(ring)
+    return LedgerState(ring, memory) if memory is Memory.WHOLE else state_after_forced_recovery(ring)
 
 
-def recovered_by_force(ring: RingValue) -> LedgerState:
+def state_after_forced_recovery(ring: RingValue) -> LedgerState:
     """Return the Paxos state of a member that may vote, because the forced `ring` was made after it lost its votes."""
     return LedgerState(ring, Memory.RECOVERED, younger_from=ring.version)
 
 
-def recovered(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
+def state_after_recovery(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
     """Return the Paxos state of a member that lost its votes, updated with the other voters' answers in `recovery`."""
     ring, memory = state.ring, recovery.memory
     assert recovery.base.id == ring.id and state.memory in (Memory.LOST, Memory.ABSTAINING)
@@ -71,7 +71,7 @@ def recovered(state: LedgerState, recovery: RecoveryRound) -> LedgerState:
         state,
         memory=state.memory if memory is None else memory,
         promised=max(state.promised, recovery.promised),
-        younger_from=ring.version if recovery.all_stand else state.younger_from,
+        younger_from=ring.version if recovery.all_are_quiet else state.younger_from,
     )
 
 

@@ -32,7 +32,7 @@ def claim_regions(previous: Side | None, members: Sequence[Member], partitions: 
     check_members(members)
     check_regions(members)
     found = members_by_region(members)
-    owned = {} if previous is None else _renamed(previous, found)
+    owned = {} if previous is None else _owners_after_rename(previous, found)
     owners = {
         region: claim(owned.get(region), found[region], partitions, n)
         for region in [*(region for region in owned if region in found), *(one for one in found if one not in owned)]
@@ -41,7 +41,7 @@ def claim_regions(previous: Side | None, members: Sequence[Member], partitions: 
     return Side(list(members), owners.pop(first), owners)
 
 
-def _renamed(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
+def _owners_after_rename(previous: Side, members: Mapping[str, Sequence[Member]]) -> dict[str, list[int]]:
     """Return the partition owners in `previous` by region, listing a renamed region under its name in `members`."""
     owned = owners_by_region(previous)
     region_before = {member.number: member.region for member in previous.members}

@@ -38,12 +38,12 @@ from quorate.dynamo.ring.schemes import (
     regions_kept,
 )
 from quorate.dynamo.ring.transition import Stage, StagedRing, Transition
-from quorate.metadata.placement.regions import ListsTogether, RegionalLists, regions_of
+from quorate.metadata.placement.regions import CombinedLists, RegionalLists, regions_of
 
 Change = tuple[tuple[int, ...], tuple[int, ...]]
 """A partition's replicas before and after a plan."""
 
-Lists = PreferenceLists | ListsTogether
+Lists = PreferenceLists | CombinedLists
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):
@@ -97,7 +97,7 @@ class JointPlacements:
         transition = ring.transition if isinstance(ring, StagedRing) else None
         self.ring = ring
         self.transition: Transition | None = transition
-        self._made: dict[Scheme, list[JointPlacement | None]] = {}
+        self._placements_by_scheme: dict[Scheme, list[JointPlacement | None]] = {}
         self._pairs: dict[Scheme, dict[Change, int]] = {}
         self.reads_before = transition is None or transition.reads_before
         self.connecting = transition is not None and transition.stage == Stage.CONNECT
@@ -115,21 +115,21 @@ class JointPlacements:
             self._last_resort = (*transition.joining, *transition.leaving)
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
-        made = self._made.get(scheme)
+        made = self._placements_by_scheme.get(scheme)
         if made is None:
-            made = self._made[scheme] = [None] * self.ring.partitions
-        partition = self._first_alike[partition] if None in pins_of(scheme) else 0
+            made = self._placements_by_scheme[scheme] = [None] * self.ring.partitions
+        partition = self._first_with_same_placement[partition] if None in pins_of(scheme) else 0
         found = made[partition]
         if found is None:
             found = made[partition] = self._make(self._placed_like(partition, scheme), scheme)
         return found
 
     @cached_property
-    def _first_alike(self) -> Sequence[int]:
+    def _first_with_same_placement(self) -> Sequence[int]:
         """Maps each partition to the lowest one known to have the same placement, so that they share a cache entry."""
         if len(self._regions) > 1:
             return range(self.ring.partitions)
-        before, after = (side.of(self._regions[0]).first_alike for side in (self._before, self._after))
+        before, after = (side.of(self._regions[0]).first_with_same_walk for side in (self._before, self._after))
         return first_equal(zip(before, after, strict=True))
 
     def _placed_like(self, partition: int, scheme: Scheme) -> tuple[int, int]:
@@ -137,10 +137,10 @@ class JointPlacements:
         (before, after), count = pins_of(scheme), self.ring.partitions
         return placed_like(before, partition, count), placed_like(after, partition, count)
 
-    def _served(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
+    def _serving_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
         """Return the preference lists that serve the clients of `region`, before and after the plan."""
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
-        return self._before.serving(region, n_before, before), self._after.serving(region, n_after, after)
+        return self._before.serving_lists(region, n_before, before), self._after.serving_lists(region, n_after, after)
 
     def pairs(self, scheme: Scheme) -> dict[Change, int]:
         """Count the partitions for each pair (old replicas, new replicas). Empty without a plan.
@@ -153,7 +153,7 @@ class JointPlacements:
             found = self._pairs[scheme] = {}
             of_before, of_after = counts_of(scheme)
             partitions = [self._placed_like(partition, scheme) for partition in range(self.ring.partitions)]
-            for before_lists, after_lists in self._filled(scheme) if self.transition else []:
+            for before_lists, after_lists in self._transfer_lists(scheme) if self.transition else []:
                 placed = Counter(
                     (before_lists.replicas(old, of_before), after_lists.replicas(new, of_after))
                     for old, new in partitions
@@ -163,19 +163,19 @@ class JointPlacements:
                     found[pair] = found.get(pair, 0) + count
         return found
 
-    def _filled(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
+    def _transfer_lists(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
         """Return the preference lists of (sources, destinations) for each data transfer that the plan needs."""
         kept = self._kept_after(scheme)
-        found = [self._copy_lists(scheme, one) or self._served(scheme, one) for one in kept]
+        found = [self._copy_lists(scheme, one) or self._serving_lists(scheme, one) for one in kept]
         found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
-        return found + [lists for one in self._copying(scheme)[1] if (lists := self._copy_lists(scheme, one))]
+        return found + [lists for one in self._copy_regions(scheme)[1] if (lists := self._copy_lists(scheme, one))]
 
-    def _copying(self, scheme: Scheme) -> tuple[list[str], list[str]]:
+    def _copy_regions(self, scheme: Scheme) -> tuple[list[str], list[str]]:
         """Return the regions that keep non-voting copies, before and after the plan."""
         if not is_copied(scheme):
             return [], []
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
-        return self._before.copying(n_before, before), self._after.copying(n_after, after)
+        return self._before.copy_regions(n_before, before), self._after.copy_regions(n_after, after)
 
     def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
         """Return (lists of the sources, lists of the new holders) for the non-voting copies in `region`.
@@ -183,23 +183,25 @@ class JointPlacements:
         Returns None if the region keeps no such copies after the plan. If it kept none before, the sources are in the
         region that decides the buckets.
         """
-        before, after = self._copying(scheme)
+        before, after = self._copy_regions(scheme)
         if region not in after:
             return None
-        return self._before.of(region) if region in before else self._served(scheme, region)[0], self._after.of(region)
+        return self._before.of(region) if region in before else self._serving_lists(scheme, region)[0], self._after.of(
+            region
+        )
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
         """Return the regions that store these buckets after the plan; only the first, if one quorum spans them all."""
         kept = regions_kept(scheme)[1]
-        regions = self._after.keeping(counts_of(scheme)[1], kept)
+        regions = self._after.storing_regions(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _giving_up(self, scheme: Scheme) -> list[str]:
         """Return the regions that stop storing these buckets or stop being first. The new first region copies from
         them."""
-        return [*self._dropping(scheme), *self._former_first(scheme)]
+        return [*self._dropping_regions(scheme), *self._former_first(scheme)]
 
-    def _dropping(self, scheme: Scheme) -> list[str]:
+    def _dropping_regions(self, scheme: Scheme) -> list[str]:
         """Return the regions that stay in the cluster but stop storing these buckets.
 
         A region is left out if another region that starts to store the buckets copies from it anyway.
@@ -207,19 +209,22 @@ class JointPlacements:
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
-        kept_before, kept_after = self._before.keeping(n_before, before), self._after.keeping(n_after, after)
+        kept_before, kept_after = (
+            self._before.storing_regions(n_before, before),
+            self._after.storing_regions(n_after, after),
+        )
         bootstrap = [region if region in kept_before else kept_before[0] for region in kept_after]
         return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
 
     def _former_first(self, scheme: Scheme) -> list[str]:
         """Return the old first region, as a list of one, if the new first region must copy from it.
 
-        Otherwise, or if `_dropping` already returns that region, return an empty list.
+        Otherwise, or if `_dropping_regions` already returns that region, return an empty list.
         """
         if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
             return []
-        first = self._before.keeping(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
-        return [] if first in self._dropping(scheme) else [first]
+        first = self._before.storing_regions(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
+        return [] if first in self._dropping_regions(scheme) else [first]
 
     def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
         """True if `pair` is (replicas in the old first region, replicas in the new one).
@@ -240,10 +245,10 @@ class JointPlacements:
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if self.transition is None or (before | after) & TOGETHER:
             return False
-        first, *others = self._before.keeping(n_before, before)
+        first, *others = self._before.storing_regions(n_before, before)
         members = [one.number for one in self.transition.before.members if one.region == first]
         has_stopped = all(number in self.transition.stopped for number in members)
-        return self._after.keeping(n_after, after)[0] in others and not has_stopped
+        return self._after.storing_regions(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
         """Like `pairs`, but only for the partitions whose replicas change."""
@@ -257,7 +262,10 @@ class JointPlacements:
         both, count = (self._before, self._after), self.ring.partitions
         sides = zip(held, both, counts_of(scheme), regions_kept(scheme), pins_of(scheme), strict=True)
         for counter, lists, n, kept, pin in sides:
-            for region in [*lists.keeping(n, kept), *(lists.copying(n, kept) if is_copied(scheme) else [])]:
+            for region in [
+                *lists.storing_regions(n, kept),
+                *(lists.copy_regions(n, kept) if is_copied(scheme) else []),
+            ]:
                 for partition in range(count):
                     counter.update(lists.of(region).replicas(placed_like(pin, partition, count), n))
         return held
@@ -265,7 +273,7 @@ class JointPlacements:
     def _make(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
         """`partitions` comes from `_placed_like`."""
         (old, new), (of_before, of_after) = partitions, counts_of(scheme)
-        before_lists, after_lists = self._served(scheme, self._region)
+        before_lists, after_lists = self._serving_lists(scheme, self._region)
         read = before_lists.of(old, of_before) if self.reads_before else after_lists.of(new, of_after)
         first = self._first_sides(partitions, scheme)
         if self.transition is None or self.connecting:
@@ -284,10 +292,10 @@ class JointPlacements:
         fallbacks = [number for number in read.fallbacks if number not in write_replicas and number not in last]
         far, all_replicas = self._elsewhere(partitions, scheme, write_replicas)
         given_up: list[tuple[int, ...]] = []
-        if self._region == self._after.keeping(of_after, regions_kept(scheme)[1])[0]:
+        if self._region == self._after.storing_regions(of_after, regions_kept(scheme)[1])[0]:
             given_up = [self._before.of(one).replicas(old, of_before) for one in self._giving_up(scheme)]
             if 2 * sum(number in self.transition.stopped for number in before) > len(before):
-                given_up += [self._before.of(one).replicas(old, of_before) for one in self._copying(scheme)[0]]
+                given_up += [self._before.of(one).replicas(old, of_before) for one in self._copy_regions(scheme)[0]]
         copy_change = None
         if lists := self._copy_lists(scheme, self._region):
             copy_change = lists[0].replicas(old, of_before), lists[1].replicas(new, of_after)
@@ -310,9 +318,12 @@ class JointPlacements:
             return ()
         sides = list(zip((self._before, self._after), counts_of(scheme), kept, partitions, strict=True))
         sides = sides[:1] if self.connecting else sides if self.reads_before else sides[::-1]
-        if len({region for lists, n, bits, _ in sides for region in lists.keeping(n, bits)}) == 1:
+        if len({region for lists, n, bits, _ in sides for region in lists.storing_regions(n, bits)}) == 1:
             return ()
-        found = [lists.serving(lists.keeping(n, bits)[0], n, bits).replicas(at, n) for lists, n, bits, at in sides]
+        found = [
+            lists.serving_lists(lists.storing_regions(n, bits)[0], n, bits).replicas(at, n)
+            for lists, n, bits, at in sides
+        ]
         return tuple(dict.fromkeys(found))
 
     def _near_copies(
@@ -333,9 +344,9 @@ class JointPlacements:
         (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
             return (), write_replicas
-        copying_before, copying_after = self._copying(scheme)
-        keeping_before = [*self._before.keeping(n_before, before), *copying_before]
-        keeping_after = [] if self.connecting else [*self._after.keeping(n_after, after), *copying_after]
+        copying_before, copying_after = self._copy_regions(scheme)
+        keeping_before = [*self._before.storing_regions(n_before, before), *copying_before]
+        keeping_after = [] if self.connecting else [*self._after.storing_regions(n_after, after), *copying_after]
         far: list[tuple[int, ...]] = []
         all_replicas: list[int] = []
         for region in self._regions:

@@ -140,7 +140,7 @@ def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bi
     return large or wanted[:1]
 
 
-class ListsTogether:
+class CombinedLists:
     """The preference lists of several regions that vote as one group, interleaved.
 
     The order is the first replica of every region, then the second replica of every region, and so on.
@@ -168,7 +168,7 @@ class RegionalLists:
         self._regions = regions
         self._sizes = sizes_of(ring)
         self._lists: dict[str, PreferenceLists] = {}
-        self._keeping: dict[tuple[int, int], list[str]] = {}
+        self._storing_cache: dict[tuple[int, int], list[str]] = {}
 
     def of(self, region: str) -> PreferenceLists:
         """Return the preference lists of `region`, which must exist on this side."""
@@ -180,28 +180,28 @@ class RegionalLists:
     def has(self, region: str) -> bool:
         return region in self._sizes
 
-    def keeping(self, n: int, bits: int = ALL) -> list[str]:
+    def storing_regions(self, n: int, bits: int = ALL) -> list[str]:
         """Return the regions that store a bucket with `n` replicas and the region set `bits` (`regions_keeping`)."""
-        found = self._keeping.get((n, bits))
+        found = self._storing_cache.get((n, bits))
         if found is None:
-            found = self._keeping[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
+            found = self._storing_cache[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
         return found
 
-    def copying(self, n: int, bits: int) -> list[str]:
+    def copy_regions(self, n: int, bits: int) -> list[str]:
         """Return the regions that keep non-voting copies of a `conflicts=none` bucket: all that do not vote on it and
         have at least `n` members."""
-        deciding = self.keeping(n, bits)
+        deciding = self.storing_regions(n, bits)
         return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
 
-    def serving(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | ListsTogether:
+    def serving_lists(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | CombinedLists:
         """Return the preference lists that the clients in `region` use for a bucket.
 
         These are the region's own if it stores the bucket, or else those of the first region that does. Regions that
         vote as one group share combined lists.
         """
-        keeping = self.keeping(n, bits)
+        keeping = self.storing_regions(n, bits)
         if bits & TOGETHER:
-            return ListsTogether([self.of(one) for one in keeping])
+            return CombinedLists([self.of(one) for one in keeping])
         return self.of(region if region in keeping else keeping[0])
 
 

@@ -46,7 +46,7 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
     )
 
 
-def connecting(ring: StagedRing) -> StagedRing:
+def with_connect_stage(ring: StagedRing) -> StagedRing:
     """Given the first ring of a plan, return it in the stage CONNECT if the plan adds members. Otherwise return it as
     is."""
     transition = ring.transition
@@ -145,16 +145,16 @@ def move_member(ring: StagedRing, member: Member) -> StagedRing:
         raise CallerError(f"another member is named '{member.name}'; choose another name")
     if known == member:
         raise CallerError(f"'{known.name}' already has this name and these addresses")
-    changed = replace(ring, version=ring.version + 1, members=_moved(ring.members, member))
+    changed = replace(ring, version=ring.version + 1, members=_replace_member(ring.members, member))
     transition = ring.transition
     if transition is None:
         return changed
-    before = replace(transition.before, members=_moved(transition.before.members, member))
-    after = replace(transition.after, members=_moved(transition.after.members, member))
+    before = replace(transition.before, members=_replace_member(transition.before.members, member))
+    after = replace(transition.after, members=_replace_member(transition.after.members, member))
     return replace(changed, transition=replace(transition, before=before, after=after))
 
 
-def _moved(members: Sequence[Member], moved: Member) -> list[Member]:
+def _replace_member(members: Sequence[Member], moved: Member) -> list[Member]:
     """Return `members` with one entry replaced by `moved`. The entry keeps its weight, which a plan may be changing."""
     return [replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 

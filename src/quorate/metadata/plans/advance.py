@@ -118,21 +118,23 @@ def may_advance(
         ]
         return Waiting("connection", tuple(away), len(away), 0) if away else None
     if transition.stage == Stage.READ_NEW:
-        return _unconfirmed(placements, confirmed, [quorum for quorum in quorums if quorum.before.overlaps])
+        return _unconfirmed_replicas(placements, confirmed, [quorum for quorum in quorums if quorum.before.overlaps])
     whole = [number for number, began in bootstrapped.items() if began == transition.began]
     spared = [number for number in down if number not in transition.joining]
     unfilled: dict[int, bool] = {}
     partitions = 0
-    for pair, count, concerned in _concerned(placements, quorums):
+    for pair, count, concerned in _affected_replica_sets(placements, quorums):
         missing = _awaited(placements, pair, whole, spared, concerned)
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
         return Waiting("bootstrap", tuple(sorted(unfilled)), len(unfilled), partitions)
-    return _unconfirmed(placements, confirmed, quorums)
+    return _unconfirmed_replicas(placements, confirmed, quorums)
 
 
-def readers_away(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> Waiting | None:
+def unreachable_readers(
+    placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]
+) -> Waiting | None:
     """Return the unreachable old replicas that would keep the plan from leaving READ_NEW, or None.
 
     If there are any, the plan should stay in READ_OLD, where it can still be aborted.
@@ -153,7 +155,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
     assert transition is not None, "a steady ring waits for nobody"
     needed: dict[int, bool] = {}
     spared = [number for number in down if number not in transition.joining]
-    for pair, _, concerned in _concerned(placements, quorums):
+    for pair, _, concerned in _affected_replica_sets(placements, quorums):
         living = [number for number in pair[0] if number not in transition.stopped]
         away = [number for number in living if number in down]
         sources = max(sources_needed(pair[0], living, quorum) for quorum in concerned)
@@ -166,7 +168,9 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
     return sorted(needed)
 
 
-def _concerned(placements: JointPlacements, quorums: Sequence[Quorum]) -> Iterable[tuple[Change, int, list[Quorum]]]:
+def _affected_replica_sets(
+    placements: JointPlacements, quorums: Sequence[Quorum]
+) -> Iterable[tuple[Change, int, list[Quorum]]]:
     """For each replica set that the plan affects, yield ((old, new replicas), number of partitions, quorums)."""
     for scheme in dict.fromkeys(quorum.scheme for quorum in quorums):
         alike = [quorum for quorum in quorums if quorum.scheme == scheme]
@@ -185,13 +189,15 @@ def _awaited(
     plan then does not wait for those in `spared`.
     """
     if not placements.moves_only_leases(alike[0].scheme, pair):
-        return _unfilled(pair, whole, spared, alike)
+        return _unfilled_replicas(pair, whole, spared, alike)
     missing = [number for number in pair[1] if number not in whole]
     has_majority = len(pair[1]) - len(missing) >= majority(len(pair[1]))
     return [number for number in missing if not (has_majority and number in spared)]
 
 
-def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
+def _unfilled_replicas(
+    pair: Change, whole: Collection[int], spared: Collection[int], quorums: Sequence[Quorum]
+) -> list[int]:
     """Return the new replicas in `pair` that must still bootstrap. `whole` are the members that have finished.
 
     If only n, r or w changes, the unreachable members in `spared` are skipped once enough others have finished.
@@ -208,7 +214,7 @@ def _unfilled(pair: Change, whole: Collection[int], spared: Collection[int], quo
     return [number for number in missing if number not in spared or number in awaited]
 
 
-def _unconfirmed(
+def _unconfirmed_replicas(
     placements: JointPlacements, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
 ) -> Waiting | None:
     """Return the old replicas that must still confirm the current stage's ring, or None if enough have."""
@@ -234,7 +240,7 @@ def _confirmations(
     """Sum up `lacking`, which says which of a partition's old replicas have not confirmed, and how many more must."""
     waited_for: set[int] = set()
     partitions = worst = 0
-    for pair, count, concerned in _concerned(placements, quorums):
+    for pair, count, concerned in _affected_replica_sets(placements, quorums):
         lagging, missing = lacking(pair[0], concerned)
         if missing > 0:
             waited_for.update(lagging)

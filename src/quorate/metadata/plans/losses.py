@@ -60,7 +60,7 @@ def loss_warnings(found: Sequence[Loss]) -> list[str]:
     """Return one sentence for each extent of loss, naming all buckets that it affects."""
     names: dict[Extent, list[str]] = {}
     for loss in found:
-        names.setdefault(loss.loses, []).append(_named(loss.bucket))
+        names.setdefault(loss.loses, []).append(_bucket_label(loss.bucket))
     return [sentence.format(", ".join(names[extent])) for extent, sentence in _SENTENCES.items() if extent in names]
 
 
@@ -68,7 +68,7 @@ def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> li
     """Return a warning for each bucket that is confined to certain regions, if none of them has members in `after`."""
     had, has = ({member.region for member in side.members} for side in (before, after))
     return [
-        f"{listed([name])}: no node remains in"
+        f"{format_bucket_names([name])}: no node remains in"
         f" regions={properties.regions}, so new writes will be stored in other regions. If that is not allowed, stop"
         " the clients until you have rebuilt the region"
         for name, properties in buckets.all_properties().items()
@@ -76,9 +76,9 @@ def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> li
     ]
 
 
-def listed(names: Sequence[bytes]) -> str:
+def format_bucket_names(names: Sequence[bytes]) -> str:
     """Format these bucket names, which may include `DEFAULTS`, for a message."""
-    return ", ".join(_named(shown_bucket(name)) for name in names)
+    return ", ".join(_bucket_label(shown_bucket(name)) for name in names)
 
 
 def shown_bucket(name: bytes) -> str | None:
@@ -90,7 +90,7 @@ def bucket_argument(name: bytes) -> str:
     return "--defaults" if name == DEFAULTS else operands(name)
 
 
-def _named(bucket: str | None) -> str:
+def _bucket_label(bucket: str | None) -> str:
     return "buckets with the defaults" if bucket is None else f"bucket '{bucket}'"
 
 

@@ -19,11 +19,11 @@ from quorate.metadata.placement.regions import (
     sizes_of,
     with_first,
 )
-from quorate.metadata.plans.losses import bucket_argument, listed, shown_bucket
+from quorate.metadata.plans.losses import bucket_argument, format_bucket_names, shown_bucket
 
 BUCKETS_NAMED_MAX = 3
 
-Kept = tuple[bytes, BucketProperties, list[str]]
+BucketRegions = tuple[bytes, BucketProperties, list[str]]
 """A bucket's name and properties, and the regions that store it."""
 
 
@@ -63,12 +63,12 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
     With `stopped`, those regions are permanently lost, and have no data left to move. The change is then allowed if a
     remaining region has n nodes.
     """
-    lost = _lost(present, after, table)
+    lost = _buckets_without_region(present, after, table)
     if not lost:
         return
     name, properties, regions = lost[0]
     staying = members_by_region(after.members)
-    text = f"only {' and '.join(map(shown_region, regions))} keeps {_named(lost)}"
+    text = f"only {' and '.join(map(shown_region, regions))} keeps {_format_names(lost)}"
     target, room = max(staying.items(), key=lambda found: len(found[1]))
     n = properties.n
     if len(room) < n:
@@ -81,17 +81,19 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
     raise CallerError(f"{text}. First run `quorate bucket set {bucket_argument(name)} regions={target or FOLLOW}`")
 
 
-def _lost(present: ClusterMetadata, after: Side, table: BucketTable) -> list[Kept]:
+def _buckets_without_region(present: ClusterMetadata, after: Side, table: BucketTable) -> list[BucketRegions]:
     """Return the buckets that are stored only in regions that have no members in `after`."""
     staying = members_by_region(after.members)
     if all(region in staying for region in members_by_region(present.ring.members)):
         return []
-    return [kept for kept in _kept(present.ring, table, with_copies=True) if staying.keys().isdisjoint(kept[2])]
+    return [
+        kept for kept in _regions_by_bucket(present.ring, table, with_copies=True) if staying.keys().isdisjoint(kept[2])
+    ]
 
 
-def _named(lost: list[Kept]) -> str:
+def _format_names(lost: list[BucketRegions]) -> str:
     more = f" and {len(lost) - BUCKETS_NAMED_MAX} more" if len(lost) > BUCKETS_NAMED_MAX else ""
-    return listed([name for name, _, _ in lost[:BUCKETS_NAMED_MAX]]) + more
+    return format_bucket_names([name for name, _, _ in lost[:BUCKETS_NAMED_MAX]]) + more
 
 
 def check_unnamed(region: str, table: BucketTable) -> None:
@@ -106,7 +108,11 @@ def check_unnamed(region: str, table: BucketTable) -> None:
 
 def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
     """Return the names of the buckets that `region` does not store."""
-    return [shown_bucket(name) or "the defaults" for name, _, regions in _kept(ring, table) if region not in regions]
+    return [
+        shown_bucket(name) or "the defaults"
+        for name, _, regions in _regions_by_bucket(ring, table)
+        if region not in regions
+    ]
 
 
 def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> list[str]:
@@ -114,8 +120,8 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
     ring = present.ring
     before, then = members_by_region(ring.members), members_by_region(after.members)
     n = table.properties(DEFAULTS).n
-    serving = shown_region(RegionalLists(ring, [*before]).keeping(n)[0])
-    keeping = RegionalLists(after, [*then]).keeping(n)
+    serving = shown_region(RegionalLists(ring, [*before]).storing_regions(n)[0])
+    keeping = RegionalLists(after, [*then]).storing_regions(n)
     found = []
     for region, members in then.items():
         name = shown_region(region)
@@ -133,9 +139,9 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
     gone = " and ".join(shown_region(region) for region in before if region not in then)
     if gone:
         staying = " and ".join(map(shown_region, then))
-        lost = _lost(present, after, table)
+        lost = _buckets_without_region(present, after, table)
         if lost:
-            found.append(f"Only {gone} had the data of {_named(lost)}. It is lost")
+            found.append(f"Only {gone} had the data of {_format_names(lost)}. It is lost")
         data = "All other data" if lost else "All data"
         found.append(
             f"{data} stays in {staying}. Connect the clients in {gone} to another region before the nodes there stop"
@@ -143,7 +149,7 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
     return found
 
 
-def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator[Kept]:
+def _regions_by_bucket(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator[BucketRegions]:
     """Yield the defaults and each bucket with settings of its own, with the regions that store them.
 
     With `with_copies`, regions that keep non-voting copies count too.
@@ -153,4 +159,4 @@ def _kept(ring: Ring, table: BucketTable, with_copies: bool = False) -> Iterator
     for name, properties in table.all_properties().items():
         n, bits = properties.n, bits_of(properties, regions)
         copied = with_copies and properties.serialised and not properties.regions
-        yield name, properties, [*lists.keeping(n, bits), *(lists.copying(n, bits) if copied else [])]
+        yield name, properties, [*lists.storing_regions(n, bits), *(lists.copy_regions(n, bits) if copied else [])]

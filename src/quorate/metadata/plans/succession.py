@@ -26,16 +26,16 @@ from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import check_regions, members_by_region
-from quorate.metadata.placement.stages import abort, begin, connecting, next_stage, steady_ring
+from quorate.metadata.placement.stages import abort, begin, next_stage, steady_ring, with_connect_stage
 from quorate.metadata.plans.plan import PLAN_ID_DIGITS, Plan, plan_force, start
 from quorate.metadata.plans.region_changes import is_renaming, with_deciding_region
 from quorate.metadata.workers import by_host
 
-UNDER_WAY = "n, r and w cannot be changed while plan"
+PLAN_RUNNING_TEXT = "n, r and w cannot be changed while plan"
 """The start of the error for a change that has to wait for the current plan."""
 
 
-Wished = Callable[[Sequence[Quorum]], Plan]
+MemberPlanner = Callable[[Sequence[Quorum]], Plan]
 """A function that plans an operator's change of members, given the quorums that the buckets will have afterwards."""
 
 
@@ -45,7 +45,7 @@ def hosts_of(members: Sequence[Member]) -> int:
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
-def plan_with_copies(present: ClusterMetadata, wished: Wished) -> tuple[Plan, BucketTable]:
+def plan_with_copies(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
     """Return the plan that `wished` builds, and the bucket properties that apply after it. Raises `CallerError`.
 
     If the plan adds enough hosts to raise the default n, it is built again with the higher n.
@@ -82,7 +82,7 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
     # During the plan, both the old and the new regions exist, so the limit applies to them together.
     check_regions(begun.ring.members)
-    ring = connecting(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
+    ring = with_connect_stage(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
     return _bootstrap_next_first(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
     )
@@ -117,12 +117,12 @@ def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetad
     Raises `CallerError` if a plan is needed while another is under way.
     """
     wanted = replace(present.next_version(), buckets=buckets)
-    return _planned(present, buckets, present.buckets) if _differ(present, wanted) else wanted
+    return _begin_bucket_plan(present, buckets, present.buckets) if _differ(present, wanted) else wanted
 
 
-def converting(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
+def begin_conversion(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
     """Return the metadata that begins a plan to change the `conflicts` mode of `bucket`. Raises `CallerError`."""
-    return _planned(present, buckets, replace(present.buckets, converts=bucket))
+    return _begin_bucket_plan(present, buckets, replace(present.buckets, converts=bucket))
 
 
 def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
@@ -149,7 +149,7 @@ def converted_bucket(metadata: ClusterMetadata) -> bytes | None:
     return former.converts
 
 
-def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> None:
+def check_during_conversion(present: ClusterMetadata, buckets: BucketTable) -> None:
     """Raise `CallerError` if `buckets` changes `conflicts` or `strict` for a bucket that is being converted.
 
     The defaults are checked too, because the bucket may inherit from them.
@@ -160,27 +160,29 @@ def check_beside_conversion(present: ClusterMetadata, buckets: BucketTable) -> N
     names = [DEFAULTS, *present.buckets.buckets, *buckets.buckets] if converted == DEFAULTS else [DEFAULTS, converted]
     for before, after in [(present.buckets.settings(name), buckets.settings(name)) for name in names]:
         if (before.conflicts, before.strict) != (after.conflicts, after.strict):
-            raise _under_way(transition.plan, "conflicts, strict, ")
+            raise _plan_running_error(transition.plan, "conflicts, strict, ")
 
 
-def _under_way(plan: str, more: str = "") -> CallerError:
+def _plan_running_error(plan: str, more: str = "") -> CallerError:
     return CallerError(
-        f"{more}{UNDER_WAY} {plan} is in progress: wait until `quorate transfers` shows none, or abort it"
+        f"{more}{PLAN_RUNNING_TEXT} {plan} is in progress: wait until `quorate transfers` shows none, or abort it"
     )
 
 
-def _planned(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
+def _begin_bucket_plan(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
     """Return the first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
     ring = present.ring
     if ring.transition is not None:
-        raise _under_way(ring.transition.plan, "placement, " if former.converts is msgspec.UNSET else "conflicts, ")
+        raise _plan_running_error(
+            ring.transition.plan, "placement, " if former.converts is msgspec.UNSET else "conflicts, "
+        )
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])
     return _bootstrap_next_first(replace(present, ring=begun, buckets=buckets, former=former))
 
 
-def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:
+def advance_stage(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:
     """Return the metadata for the next stage of the current plan. `away` and `wall_ms` are passed to `next_stage`."""
     ring = next_stage(present.ring, away, wall_ms)
     after = replace(present, ring=ring, former=present.former if ring.transition is not None else None)
@@ -190,7 +192,7 @@ def advanced(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int 
     return after
 
 
-def taken_back(present: ClusterMetadata) -> ClusterMetadata:
+def abort_plan(present: ClusterMetadata) -> ClusterMetadata:
     """Return the metadata that aborts the current plan. Raises `CallerError` if there is none, or it is too late."""
     return replace(present, ring=abort(present.ring), buckets=present.read_table(), former=None)
 

@@ -67,12 +67,12 @@ class RingForks(Component):
             other = self._waiting[0]
             log.warning("ring version %d was decided twice: the changes of both are kept", other.version)
             for _ in range(TRIES_MAX):
-                if self._view.serves and await self._merged(other):
+                if self._view.serves and await self._merge_fork(other):
                     break
                 await pause(self._ports, RETRY_MS)
             del self._waiting[0]
 
-    async def _merged(self, other: RingValue) -> bool:
+    async def _merge_fork(self, other: RingValue) -> bool:
         """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
         rings, view = self._rings, self._view
 

@@ -36,18 +36,18 @@ class LevelChanges(Component):
 
     def show(self, reply: Reply) -> None:
         """Reply with the cluster's feature level, and the highest level that each member supports."""
-        run(self._supported(self._view.ring.members), lambda supported: reply(self._document(supported)))
+        run(self._supported_levels(self._view.ring.members), lambda supported: reply(self._document(supported)))
 
     def raise_level(self, reply: Reply) -> None:
         """Raise the feature level to the highest that all members support."""
-        run(self._raised(), reply)
+        run(self._decide_raise(), reply)
 
-    async def _raised(self) -> Admin | Failure:
+    async def _decide_raise(self) -> Admin | Failure:
         view = self._view
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         asked = view.ring.members
-        supported = await self._supported(asked)
+        supported = await self._supported_levels(asked)
         if view.metadata.level == FEATURE_LEVEL_MAX:
             return self._document(supported)
         if missing := [name for name, level in supported.items() if level is None]:
@@ -65,7 +65,7 @@ class LevelChanges(Component):
 
         return await self._decisions.apply(raised) or self._document(supported)
 
-    async def _supported(self, members: list[Member]) -> Supported:
+    async def _supported_levels(self, members: list[Member]) -> Supported:
         others = [member.number for member in members if member.number != self._ports.number]
         reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
         levels = {number: level_supported(report) for number, report in reports.items()}

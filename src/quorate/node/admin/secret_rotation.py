@@ -41,26 +41,26 @@ class SecretRotation(Component):
         self._decisions = decisions
         self._has_guests = has_guests
 
-    def take(self, step: RotationStep, reply: Reply) -> None:
+    def run_step(self, step: RotationStep, reply: Reply) -> None:
         """Carry out one step of a rotation, and reply with the rotation's status."""
-        run(self._take(step), reply)
+        run(self._do_step(step), reply)
 
-    async def _take(self, step: RotationStep) -> Admin | Failure:
+    async def _do_step(self, step: RotationStep) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         present, failure = self._view.metadata.secrets, None
         if step == "begin" and len(present) == 1:
             token = self._ports.rng.token_bytes
             pair = ClusterSecret(token(KEY_BYTES).hex(), token(KEY_BYTES).hex())
-            failure = await self._decided(present, [*present, pair])
+            failure = await self._decide_secrets(present, [*present, pair])
         elif step in ("finish", "finish now") and len(present) > 1:
             document = (await self._document()).document
             if step == "finish" and (document["missing"] or document["owes"]):
                 return Failure("caller", f"the old secret is still needed by {_needed_by(document)}")
-            failure = await self._decided(present, present[-1:])
+            failure = await self._decide_secrets(present, present[-1:])
         return failure or await self._document()
 
-    async def _decided(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
+    async def _decide_secrets(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
         """Have the members replace the secrets `before` with `after`. Fails if the secrets have changed since."""
 
         def change(present: ClusterMetadata) -> ClusterMetadata:

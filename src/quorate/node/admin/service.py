@@ -53,11 +53,11 @@ class RingService(Component):
         self._own, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called in order after each switch to a newer ring, once this class's own components have handled it."""
-        self._lingering: dict[int, float] = {}
+        self._recently_removed: dict[int, float] = {}
         """Maps each recently removed member to the monotonic time until which it may connect to hand over data."""
-        self._guests: list[int] = []
-        """The former members that may connect: those in `_lingering`, and those removed while unreachable."""
-        self._known = dict(node.view.names)
+        self._former_members: list[int] = []
+        """The former members that may connect: those in `_recently_removed`, and those removed while unreachable."""
+        self._previous_members = dict(node.view.names)
         """The members of the previous ring, to detect joins and departures."""
         self._secrets = node.view.metadata.secrets
         """The cluster secrets in the previous ring, to detect when a rotation drops the old one."""
@@ -75,7 +75,7 @@ class RingService(Component):
         self.progress = Progress(node, self.candidates, gossip, self.plan_bootstrap, driver)
         self.reconfiguration = Reconfiguration(node, decisions, self.candidates, self.progress, self._survey)
         self.buckets = BucketChanges(node, decisions, scanner, self._survey)
-        self.secrets = SecretRotation(node, decisions, self.has_guests)
+        self.secrets = SecretRotation(node, decisions, self.has_former_members)
         self.users = UserChanges(node, decisions)
         self.bucket_epochs = BucketEpochChanges(node, decisions, self._survey)
         self.levels = LevelChanges(node, decisions)
@@ -88,7 +88,7 @@ class RingService(Component):
         node.ports.tasks.add("address-change", partial(self.reconfiguration.announce_address, own), 0)
 
     def start(self) -> None:
-        self._emptied.look_again()
+        self._emptied.recheck()
         self._rings.start()
         self._set_members()
         self._recovery.start()
@@ -102,7 +102,7 @@ class RingService(Component):
         """Resume the work that was waiting for a member to connect."""
         self._recovery.on_connected(member)
         self.plan_driver.on_connected()
-        self._emptied.look_again()
+        self._emptied.recheck()
 
     def out_of_touch(self) -> str:
         """Return advice for the operator if this node has a new address and reaches no other member, or else ""."""
@@ -117,7 +117,7 @@ class RingService(Component):
             "their new peer addresses in --peers or --join"
         )
 
-    def has_guests(self) -> bool:
+    def has_former_members(self) -> bool:
         """True if a former member may still hand over data. Tombstones must be kept until then, or deleted keys could
         return.
 
@@ -126,19 +126,19 @@ class RingService(Component):
         """
         since_ms = self._ports.clock.wall_ms() - self._ports.options.grace_ms
         removed_lately = any(gone.owes_since_ms > since_ms for gone in self._view.ring.departed)
-        return removed_lately or any(self._ports.transport.connected(number) for number in self._guests)
+        return removed_lately or any(self._ports.transport.connected(number) for number in self._former_members)
 
     def _on_ring(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
-        before, self._known = self._known, dict(view.names)
+        before, self._previous_members = self._previous_members, dict(view.names)
         for number in before:
             if number not in view.names:
                 self._peers.disconnected.pop(number, None)
                 self._peers.detector.forget(number)
                 self._peers.losses.forget(number)
-                self._lingering[number] = now_ms + LINGER_MAX_MS
+                self._recently_removed[number] = now_ms + LINGER_MAX_MS
                 # Send the removed member this ring explicitly: the usual broadcast reaches only current members.
-                self._rings.tell(number)
+                self._rings.send_ring(number)
         self._storage.trees.buckets_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
@@ -149,7 +149,7 @@ class RingService(Component):
                 if self._ports.transport.connected(number):
                     self._on_member_connected(number)
         self._recovery.start()
-        self._emptied.look_again()
+        self._emptied.recheck()
         self.gossip.on_ring()
         self.plan_bootstrap.on_ring()
         self.conversion.on_ring()
@@ -175,10 +175,10 @@ class RingService(Component):
     def _set_members(self) -> None:
         """Tell the transport which members to connect to, and which former members to admit."""
         now_ms, ring = self._ports.clock.monotonic_ms(), self._view.ring
-        self._lingering = {number: until for number, until in self._lingering.items() if until > now_ms}
-        self._guests = [*self._lingering, *(gone.number for gone in ring.departed if gone.owes_since_ms)]
-        self._ports.transport.set_members(ring.members, ring.departed, list(dict.fromkeys(self._guests)))
-        if self._lingering:
+        self._recently_removed = {number: until for number, until in self._recently_removed.items() if until > now_ms}
+        self._former_members = [*self._recently_removed, *(gone.number for gone in ring.departed if gone.owes_since_ms)]
+        self._ports.transport.set_members(ring.members, ring.departed, list(dict.fromkeys(self._former_members)))
+        if self._recently_removed:
             self._ports.scheduler.call_later(LINGER_MAX_MS, self._set_members)
 
     def _on_bootstrapped(self, rank: tuple[int, int]) -> None:

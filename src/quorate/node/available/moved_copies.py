@@ -30,7 +30,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.streamer import RangeStreamer
 
-_KNOWING: Final = (Status.OK, Status.ABSENT)
+_DEFINITE_STATUSES: Final = (Status.OK, Status.ABSENT)
 
 _Name = tuple[bytes, bytes]
 _ByRegion = dict[str, tuple[int, ...]]
@@ -123,7 +123,7 @@ class MovedCopy(Component):
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
 
         def is_enough(found: Answers) -> bool:
-            knowing = [member for member, one in (here | found).items() if one.status in _KNOWING]
+            knowing = [member for member, one in (here | found).items() if one.status in _DEFINITE_STATUSES]
             bootstrap = [member for member, one in (here | found).items() if one.status == Status.NOT_READY]
             is_read = are_majorities([placement.read_replicas], knowing)
             return is_read and are_majorities(placement.sides, knowing + bootstrap)

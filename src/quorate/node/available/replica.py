@@ -31,18 +31,18 @@ from quorate.replica.pages.conflicts import ConflictReplies
 from quorate.replica.pages.messages import PagesPush
 from quorate.storage.envelope import digest_of
 from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged
-from quorate.values.crdt.edits import edited
+from quorate.values.crdt.edits import apply_edits
 from quorate.values.crdt.messages import EarlyResult, PartialWrite
 from quorate.values.pages.layout import paged_bytes
 from quorate.values.pages.missing import PagesMissing
-from quorate.values.plain.second_round import Told, told
+from quorate.values.plain.second_round import Told, conflict_report
 
 _ANSWERED: Final = int(Status.ANSWERED)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
-_Conflicting = tuple[tuple[int, int], Told | PagedConflict]
+_ConflictKey = tuple[tuple[int, int], Told | PagedConflict]
 """((the coordinator's number, the request id), the local versions that the write's coordinator had missed)."""
 
 
@@ -52,7 +52,7 @@ class ExtendedReplica(Replica):
         self._node = node
         self._storage = node.storage
         self._contests = ConflictReplies(node.ports, node.storage.pages)
-        self._early: dict[int, EarlyResult] = {}
+        self._early_results: dict[int, EarlyResult] = {}
         """The latest early result from each coordinator, kept until the write that it belongs to arrives."""
         self._on_conflict: CommitCallback = self._report_conflict
 
@@ -71,7 +71,7 @@ class ExtendedReplica(Replica):
         """Handle a write sent as a delta. If it does not apply to the local record, ask for the whole record."""
         key, previous_digest = message.key, message.previous_digest
         stored = self._stored_body(key, previous_digest)
-        body = b"" if stored is None else edited(stored, message.edits)
+        body = b"" if stored is None else apply_edits(stored, message.edits)
         if stored is None or digest_of(key, body) != message.digest:
             self._node.ports.count("partial_writes_refused")
             self._send(member, WriteReply(message.id, Status.WANTS_WHOLE))
@@ -90,7 +90,7 @@ class ExtendedReplica(Replica):
     def on_pages_push(self, member: int, message: PagesPush, age_ms: float) -> None:
         try:
             if not self._node.read_only_mode.reason:
-                self._storage.pages.take(message)
+                self._storage.pages.store_pushed(message)
         except StorageError:
             # Only count the error. The write that needs these pages follows, and will notice that they are missing.
             self._node.ports.count("records_not_repaired")
@@ -102,7 +102,7 @@ class ExtendedReplica(Replica):
         if view.has_bucket_epochs and view.discards(key):
             self._acknowledge(origin, True)
             return
-        stored = self._after_commit(origin, key, previous_digest) if self._early else self._on_committed
+        stored = self._after_commit(origin, key, previous_digest) if self._early_results else self._on_committed
         if flags & FLAG_REGISTER:
             self._storage.registers.learn(key, body, synced, self._on_committed, origin)
             return
@@ -126,12 +126,12 @@ class ExtendedReplica(Replica):
         """Acknowledge a write as `UNCERTAIN`: this replica is bootstrapping, so it cannot report missed versions."""
         self._send(origin[0], WriteReply(origin[1], _UNCERTAIN if durable else _READ_ONLY))
 
-    def _report_conflict(self, conflicting: _Conflicting, durable: bool, status: int = _CONFLICT) -> None:
+    def _report_conflict(self, conflicting: _ConflictKey, durable: bool, status: int = _CONFLICT) -> None:
         (member, number), found = conflicting
         if not durable:
             self._send(member, WriteReply(number, _READ_ONLY))
         elif isinstance(found, PagedConflict):
-            self._contests.tell(found, partial(self._send_conflict, member, number, status))
+            self._contests.report_conflict(found, partial(self._send_conflict, member, number, status))
         else:
             self._send_conflict(member, number, status, found)
 
@@ -144,10 +144,10 @@ class ExtendedReplica(Replica):
     # --- Early results (`node.available.merging.put`) ---
 
     def on_early_result(self, member: int, message: EarlyResult, age_ms: float) -> None:
-        self._early[member] = message
+        self._early_results[member] = message
 
     def _after_commit(self, origin: tuple[int, int], key: bytes, previous_digest: int) -> CommitCallback:
-        early = self._early.pop(origin[0], None)
+        early = self._early_results.pop(origin[0], None)
         if early is None or early.write_id != origin[1] or self._stored_body(key, previous_digest) is None:
             return self._on_committed
         return partial(self._use_early_result, early)
@@ -174,7 +174,7 @@ class ExtendedReplica(Replica):
     def _awaits_pages(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> bool:
         """If pages of the hinted collection are missing here, defer the hint until they are fetched, and return True.
         Raises `Overloaded` if the collection is too large to copy; the coordinator then keeps the hint itself."""
-        missing = self._storage.pages.lacking(message.key, message.body)
+        missing = self._storage.pages.missing_pages_error(message.key, message.body)
         if missing is None:
             return False
         reached = sum([self._node.peers.usable(one) for one in self._view.placement_of(message.key).read_replicas])
@@ -194,7 +194,7 @@ class ExtendedReplica(Replica):
         if last_write_wins:
             merged = values.resolved(merged)
         merged = record if merged == record else merged
-        found = told(flags, record, merged, encode_record(held), last_write_wins, held)
+        found = conflict_report(flags, record, merged, encode_record(held), last_write_wins, held)
         return None if found is None else conflict_if_paged(key, merged, flags, found)
 
     # --- Reads of registers ---

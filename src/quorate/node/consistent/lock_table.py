@@ -103,7 +103,7 @@ class LockTable:
             if key in self._locks and self._locks[key].ticket == ticket:
                 self._node.ports.scheduler.call_soon(partial(self._node.queues.resume, key, self._unlock(key)))
 
-    def patient_until_ms(self, write: WaitingRequest, since_ms: float) -> float:
+    def wait_deadline_ms(self, write: WaitingRequest, since_ms: float) -> float:
         """The time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
 
         That is shortly before `write` would time out, but late enough to give a new transaction time to finish.
@@ -133,7 +133,7 @@ class LockTable:
             elif lock is not None and not isinstance(one.request, GetRequest):
                 self._hold(one, lock.waiting)
                 if is_ordinary(step):
-                    self._give_way_in_time(key, one, lock)
+                    self._schedule_wait_timeout(key, one, lock)
                 return False
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
@@ -172,7 +172,7 @@ class LockTable:
             program.waits += 1
             self._node.queues.resume(key, [program])
 
-    def _give_way_in_time(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
+    def _schedule_wait_timeout(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
         def look() -> None:
             lock = self._locks.get(key)
             if lock is None or lock.waiting is not met.waiting or write.answered:
@@ -183,7 +183,7 @@ class LockTable:
                 self._node.queues.resume(key, self._unlock(key))
 
         ports = self._node.ports
-        wait_ms = self.patient_until_ms(write, met.since_ms) - ports.clock.monotonic_ms()
+        wait_ms = self.wait_deadline_ms(write, met.since_ms) - ports.clock.monotonic_ms()
         ports.scheduler.call_later(_FIRM_WAITS_MS if met.is_firm else max(0.0, wait_ms), look)
 
     def _unlock(self, key: bytes) -> list[WaitingRequest]:

@@ -10,9 +10,9 @@ So the node *abstains* until two things have happened, in this order:
 2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
 
 The second step needs a majority that has forgotten nothing, or else every voter. But a store that has only been through
-a reboot is *intact*: it has all that it synced. So it waits `PATIENCE_MS` for a missing voter, and then counts towards
-a majority. Only unsynced entries can be lost that way, and no voter has applied those. A recent snapshot of a running
-node looks intact too, so the operator must declare it (`quorate start --restored`).
+a reboot is *intact*: it has all that it synced. So it waits `REPLICA_WAIT_MS` for a missing voter, and then counts
+towards a majority. Only unsynced entries can be lost that way, and no voter has applied those. A recent snapshot of a
+running node looks intact too, so the operator must declare it (`quorate start --restored`).
 
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
 replicas have lost their disks, they keep abstaining where they could show half a transaction
@@ -33,7 +33,7 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, LEVEL_0_12
 from quorate.base.ports import Space, Witness
-from quorate.dynamo.store.bootstrap import PATIENCE_MS
+from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.node.common.context import NodeContext
@@ -46,7 +46,7 @@ log = logging.getLogger(__name__)
 
 FORGOTTEN_KEY: Final = b"forgotten register votes"
 INTACT_KEY: Final = b"forgot only unsynced votes"
-CONNECTED_PATIENCE_MS: Final = 30_000.0
+CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
 """How long an intact store waits for a voter that is connected, and so will probably vote soon."""
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
@@ -71,7 +71,7 @@ class RegisterVotes:
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
         self._has_founded = False
-        self._met: set[int] = set()
+        self._seen_members: set[int] = set()
         self._forgotten: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
         self._damaged: dict[int, bool] | None = None
@@ -80,7 +80,7 @@ class RegisterVotes:
         """True if reboots are the only reason for the latest recovery."""
         self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
-        self._tails.may_go_on = self._may_go_on
+        self._tails.may_go_on = self._may_stop_waiting
         self._withheld = storage.withheld
         self._emptied = storage.emptied
         self._emptied.votes_forgotten = self._has_forgotten
@@ -112,8 +112,8 @@ class RegisterVotes:
         was_intact = self._is_intact or (self._forgotten is None and not self._tails.forgot)
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
 
-    def _may_go_on(self, voters: tuple[int, ...]) -> bool:
-        patience_ms = CONNECTED_PATIENCE_MS if all(map(self._peers.connected, voters)) else PATIENCE_MS
+    def _may_stop_waiting(self, voters: tuple[int, ...]) -> bool:
+        patience_ms = CONNECTED_VOTER_WAIT_MS if all(map(self._peers.connected, voters)) else REPLICA_WAIT_MS
         return self._is_intact and self._ports.clock.monotonic_ms() - self._waiting_since_ms >= patience_ms
 
     def forget(self) -> None:
@@ -124,8 +124,8 @@ class RegisterVotes:
     def on_peer_state(self, peer: int, state: StoreState) -> None:
         """A founder that meets a peer with data has lost a disk, or came late. It may have forgotten a group's
         entries."""
-        is_first, view = peer not in self._met, self._view
-        self._met.add(peer)
+        is_first, view = peer not in self._seen_members, self._view
+        self._seen_members.add(peer)
         if is_first and not state.empty and view.has_registers:
             self._may_be_new = False
             if self._has_founded:
@@ -157,7 +157,7 @@ class RegisterVotes:
     def _abstain(self, is_intact: bool) -> None:
         self._forgotten, self._is_intact = _EVERY_VERSION, is_intact
         save_number(self._ports.engine, INTACT_KEY, 1 if is_intact else None)
-        self._note(_EVERY_VERSION)
+        self._save_forgotten(_EVERY_VERSION)
         self._begin_recovery()
 
     def abstains(self, key: bytes) -> bool:
@@ -173,7 +173,7 @@ class RegisterVotes:
 
     def _abstains_on_all(self) -> bool:
         has_forgotten = self._forgotten is not None and not self._is_new()
-        return has_forgotten or self._rings.chain.doubted or self._view.level < FEATURE_LEVEL_MIN
+        return has_forgotten or self._rings.chain.may_be_restored or self._view.level < FEATURE_LEVEL_MIN
 
     def _has_forgotten(self) -> bool:
         return self._forgotten is not None
@@ -182,7 +182,7 @@ class RegisterVotes:
         """True if this node has just founded the cluster, and so had no votes to forget."""
         return self._may_be_new and self._rings.founded
 
-    def _note(self, version: int | None) -> None:
+    def _save_forgotten(self, version: int | None) -> None:
         """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
         self._forgotten = version
@@ -209,9 +209,9 @@ class RegisterVotes:
         version = self._view.version
         if self._is_new() or not self._view.has_registers:
             self._has_founded, self._may_be_new = self._is_new(), False
-            self._note(None)
+            self._save_forgotten(None)
         elif self._forgotten == _EVERY_VERSION:
-            self._note(version)
+            self._save_forgotten(version)
         elif version > self._forgotten:
             self._waiting_since_ms = self._ports.clock.monotonic_ms()
             if self._is_intact:
@@ -221,7 +221,7 @@ class RegisterVotes:
                 self._bootstrap.begin(self._damaged)
             if self._damaged is None:
                 self._tails.set_forgot(self._forgotten)
-            self._note(None)
+            self._save_forgotten(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
         else:
             self._renew(version)
@@ -239,7 +239,7 @@ class RegisterVotes:
             if failure is not None and others:
                 self._peers.send(others[self._peers.requests.next_rotation() % len(others)], Renewal(version))
 
-        self._decisions.decide(_renewed, decided)
+        self._decisions.decide(_renewed_metadata, decided)
 
     def _finish_migration(self) -> float | None:
         """Propose the ring that ends a migration, whenever a majority is connected, until one is decided."""
@@ -247,21 +247,21 @@ class RegisterVotes:
             return None
         voters = self._rings.chain.ring.voters
         connected = [voter for voter in voters if voter == self._ports.number or self._peers.connected(voter)]
-        if self._view.serves and 2 * len(connected) > len(voters) and not self._decisions.deciding:
-            self._decisions.decide(_migrated, lambda failure: None)
+        if self._view.serves and 2 * len(connected) > len(voters) and not self._decisions.is_deciding:
+            self._decisions.decide(_migrated_metadata, lambda failure: None)
         return CHECK_INTERVAL_MS
 
     def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
         """Propose a new ring version for a member that abstains until there is one."""
-        if message.ring_version == self._view.version and not self._decisions.deciding:
-            self._decisions.decide(_renewed, lambda failure: None)
+        if message.ring_version == self._view.version and not self._decisions.is_deciding:
+            self._decisions.decide(_renewed_metadata, lambda failure: None)
 
 
-def _migrated(present: ClusterMetadata) -> ClusterMetadata:
+def _migrated_metadata(present: ClusterMetadata) -> ClusterMetadata:
     if present.level >= FEATURE_LEVEL_MIN:
         raise CallerError("another member has completed the migration")
     return present.next_version().at_level(FEATURE_LEVEL_MIN)
 
 
-def _renewed(present: ClusterMetadata) -> ClusterMetadata:
+def _renewed_metadata(present: ClusterMetadata) -> ClusterMetadata:
     return replace(present, ring=replace(present.ring, version=present.ring.version + 1))

@@ -88,7 +88,7 @@ class Scrub(Component):
         if chunk.copies:
             self.schedule.advance(chunk.copies[-1].key + b"\0")
         share = max(chunk.count / SWEEP_CHUNK_RECORDS, chunk.size_bytes / SCAN_CHUNK_BYTES)
-        await self._streamer.rest(min(chunk.count, 1), share * SWEEP_PAUSE_MS)
+        await self._streamer.throttle(min(chunk.count, 1), share * SWEEP_PAUSE_MS)
 
     async def _walk(self, keys: Range, pace: Pace | None = None) -> None:
         """Scrub the records in a range. Raises `StorageError`."""

@@ -48,7 +48,7 @@ class ColdPages:
     def warm(self, pages: PageSet, ids: Sequence[bytes], resume: Callable[[bool], None]) -> None:
         pages.warmed = pages.warmed or set()
         pages.warmed.update(ids)
-        self._cold.when_warm(partial(self.asked, pages.key, ids, False), resume)
+        self._cold.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)
 
     def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
         """The cold rows that show whether these trees are stored."""
@@ -56,13 +56,13 @@ class ColdPages:
             [(Space.DATA, page_key(key, one)) for one in roots if not self._store.logs.has(key, one)]
         )
 
-    def asked(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
+    def requested_rows(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
         """The cold rows of the pages `ids`, and if `with_ends` of the first and last ones on each level below."""
         cold: list[Row] = []
         for page in ids:
             cold += (own := self._store.cold_rows(key, page))
             if with_ends and not own and (rows := self._children(key, page)):
-                cold += self.asked(key, [rows[0][1], rows[-1][1]], True)
+                cold += self.requested_rows(key, [rows[0][1], rows[-1][1]], True)
         return cold
 
     def on_paths(self, key: bytes, names: Sequence[bytes]) -> list[Row]:
@@ -83,7 +83,7 @@ class ColdPages:
         try:
             find_all(probing, root, keys)
         except StorageError as error:  # The operation itself reports a failure.
-            return self.asked(pages.key, error.ids, False) if isinstance(error, PagesMissing) else []
+            return self.requested_rows(pages.key, error.ids, False) if isinstance(error, PagesMissing) else []
         return []
 
     def _children(self, key: bytes, page: bytes) -> Rows | None:

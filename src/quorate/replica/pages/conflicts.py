@@ -27,17 +27,17 @@ class ConflictReplies:
         self._store = store
         self._free = list(_HOLDERS)
 
-    def tell(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
+    def report_conflict(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
         """Reply with what conflicts with the put. If that fails, reply with an error, which does not count towards
         W."""
         if (found := told_by_trees(conflict)) is not None:
             reply(found)
         elif self._free:
-            run(self._told(conflict, self._free.pop()), reply)
+            run(self._conflict_report(conflict, self._free.pop()), reply)
         else:
             reply(Status.OVERLOADED)
 
-    async def _told(self, conflict: PagedConflict, holder: int) -> Told | Status:
+    async def _conflict_report(self, conflict: PagedConflict, holder: int) -> Told | Status:
         store, key = self._store, conflict.key
         steps = telling(store.of(key), conflict)
         store.hold(key, holder, roots_of(conflict.merged.elements))

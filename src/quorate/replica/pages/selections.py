@@ -16,7 +16,7 @@ from quorate.base.limits import CHANGES_WAITING_MAX, PAGE_FETCHES_MAX
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.net.waits import pause, run
-from quorate.replica.pages.store import SELECTING, PageStore
+from quorate.replica.pages.store import SELECTION_HOLDER, PageStore
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.element_types import Element
 from quorate.values.pages.layout import paged_in, roots_of
@@ -65,7 +65,7 @@ class Selector:
         wanted, reply = self._waiting[key][0]
 
         def end(failure: Failure | None) -> None:
-            self._store.hold(key, SELECTING, [])
+            self._store.hold(key, SELECTION_HOLDER, [])
             self._waiting[key].popleft()
             if self._waiting[key]:
                 self._begin(key)
@@ -90,9 +90,13 @@ class Selector:
         earlier = store.selections(key).get(name)
         tops = [wanted.top, *[top for pair in store.selections(key).values() for top in pair if top is not None]]
         await self._cold_reads.rows(Space.DATA, [page_key(key, root) for root in roots_of(tuple(tops))])
-        made = earlier if earlier is not None and earlier[0] == wanted.top else await self._made(wanted, earlier)
+        made = (
+            earlier
+            if earlier is not None and earlier[0] == wanted.top
+            else await self._build_selection(wanted, earlier)
+        )
         if isinstance(made, Failure) and earlier is not None:  # Updating the cached selection failed: start afresh.
-            made = await self._made(wanted, None)
+            made = await self._build_selection(wanted, None)
         if isinstance(made, Failure):
             return made
         others = [pair for pair in store.selections(key).items() if pair[0] != name]
@@ -102,7 +106,7 @@ class Selector:
         wanted.pages.selections[name] = made
         return None
 
-    async def _made(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
+    async def _build_selection(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
         top, pages = wanted.top, self._store.of(wanted.pages.key, may_wait=True)
         source, result = earlier or (None, None)
         pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
@@ -110,14 +114,14 @@ class Selector:
         edit = LongEdit(pages, result, paged_in(top).fanout)
         for missing in selecting(pages, top, wanted.selection, source, edit):
             if missing is None:
-                self._store.save(pages, SELECTING, [*edit.roots, *sources])
+                self._store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
                 pages.fetched, pages.fetched_bytes = {}, 0
                 await pause(self._ports, 0)
             else:
                 pages.misses = 0  # Without this, each fetch would prefetch more and more pages.
                 if failure := await self._fetch(pages, missing.ids):
                     return failure
-        self._store.save(pages, SELECTING, [*edit.roots, *sources])
+        self._store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
         return top, edit.top
 
     def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:

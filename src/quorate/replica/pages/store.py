@@ -55,11 +55,12 @@ _URGENT: Final = 1 << 62
 """A value for `PageStore.written` that makes the collector check the key's pages soon."""
 _WAITS_MAX: Final = 4
 _WARMED_PAGES_MAX: Final = 1_024
-_MERGING: Final = -1
-_MERGED: Final = -2
-"""The holder numbers of a running multi-step merge (`_MERGING`), and of the last finished one (`_MERGED`)."""
-SELECTING: Final = -3
-_SELECTED: Final = -4
+_MERGE_HOLDER: Final = -1
+_LAST_MERGE_HOLDER: Final = -2
+"""The holder numbers of a running multi-step merge (`_MERGE_HOLDER`), and of the last finished one
+(`_LAST_MERGE_HOLDER`)."""
+SELECTION_HOLDER: Final = -3
+_LAST_SELECTION_HOLDER: Final = -4
 """The holder numbers of filtered copies of a collection (`values.pages.selections`): in progress, and finished."""
 CONFLICT: Final = -5
 """This holder and all lower numbers are for the scans that compute replies to conflicting puts (`conflicts`)."""
@@ -94,7 +95,7 @@ class PageStore:
         self._find_cached: Callable[[bytes], bytes | None] = self.cached
         self.logs = PageLogs(commits)
         self._on_read: Callable[[bytes, bytes], None] = self.logs.use
-        self._early: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
+        self._early_pushes: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
         """Pages pushed by peers that arrived before the trees they build on. `take_early` retries them."""
         self.may_log: Callable[[bytes], bool] = lambda key: False
         """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
@@ -116,11 +117,11 @@ class PageStore:
         self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
         self.own_record: Callable[[bytes], Record | None] = lambda key: None
         """Returns this node's record of a storage key, into which peers' records are merged."""
-        self._held: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
+        self._held_trees: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
         """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
         self._merges: dict[bytes, Merge] = {}
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
-        self._merging: set[bytes] = set()
+        self._keys_being_merged: set[bytes] = set()
         self._selections: dict[bytes, Selections] = {}
         """For each storage key, the latest filtered copies of its collection (`values.pages.selections`)."""
 
@@ -270,7 +271,7 @@ class PageStore:
         if roots:
             self._note_stored(key, roots)
 
-    def lacking(self, key: bytes, body: bytes) -> PagesMissing | None:
+    def missing_pages_error(self, key: bytes, body: bytes) -> PagesMissing | None:
         """The error that `require` or `require_short_merge` would raise for an encoded record, or None."""
         if not may_be_paged(body):
             return None
@@ -289,7 +290,7 @@ class PageStore:
         own = self.own_record(key)
         if own is None or own == record:
             return
-        if key in self._merging or self.cold_for_merge(key, own, record) or self._is_long(key, own, record):
+        if key in self._keys_being_merged or self.cold_for_merge(key, own, record) or self._is_long(key, own, record):
             raise LongMerge(self.of(key), roots_of(record.elements), record)
 
     def cold_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
@@ -314,7 +315,7 @@ class PageStore:
 
     async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
         """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
-        self._merging.add(key)
+        self._keys_being_merged.add(key)
         try:
             await self._warm_differences(key, self.own_record(key), record)
             await self._cold_reads.warmed(partial(self.cold_for_merge, key, self.own_record(key), record))
@@ -322,10 +323,10 @@ class PageStore:
             if own is not None and self._is_long(key, own, record):
                 self._merges[key] = await self._merged_in_steps(key, own, record, pause)
         except StorageError as error:
-            self._merging.discard(key)
+            self._keys_being_merged.discard(key)
             self.restore(error)
             return False
-        self._merging.discard(key)
+        self._keys_being_merged.discard(key)
         if len(self._merges) > PAGE_FETCHES_MAX:
             del self._merges[next(iter(self._merges))]
         return True
@@ -349,36 +350,36 @@ class PageStore:
         steps = merging(pages, own, record, self._last_merge(key))
         try:
             while True:
-                self.save(pages, _MERGING, next(steps))
+                self.save(pages, _MERGE_HOLDER, next(steps))
                 await pause()
         except StopIteration as end:
             merge: Merge = end.value
-        self.save(pages, _MERGED, merge.roots)
-        self.hold(key, _MERGING, [])
+        self.save(pages, _LAST_MERGE_HOLDER, merge.roots)
+        self.hold(key, _MERGE_HOLDER, [])
         return merge
 
     def _last_merge(self, key: bytes) -> Merge | None:
         """The key's last merge that ran in steps. None if its trees are no longer protected from garbage collection."""
-        if key in self._merges and _MERGED not in self._holders(key):
+        if key in self._merges and _LAST_MERGE_HOLDER not in self._holders(key):
             del self._merges[key]
         return self._merges.get(key)
 
     def selections(self, key: bytes) -> Selections:
         """A copy of the key's cached selections (`values.pages.selections`). Empty if their pages may have been
         collected."""
-        return dict(self._selections.get(key, {})) if _SELECTED in self._holders(key) else {}
+        return dict(self._selections.get(key, {})) if _LAST_SELECTION_HOLDER in self._holders(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
         self._selections.pop(key, None)
         self._selections[key] = selections
-        self.hold(key, _SELECTED, roots)
+        self.hold(key, _LAST_SELECTION_HOLDER, roots)
         if len(self._selections) > PAGE_FETCHES_MAX:
             del self._selections[next(iter(self._selections))]
 
     def defers(self, member: int, message: PeerMessage, age_ms: float, key: bytes, body: bytes) -> bool:
         """True if the record `body` cannot be merged yet. `message` is then redelivered once it can, or is dropped."""
         try:
-            missing = self.lacking(key, body)
+            missing = self.missing_pages_error(key, body)
         except StorageError:
             return True  # Drop the message.
         if missing is not None:
@@ -390,7 +391,7 @@ class PageStore:
 
         def start(resume: Callable[[bool], None], waits: int = 0) -> None:
             try:
-                missing = self.lacking(key, body)
+                missing = self.missing_pages_error(key, body)
             except StorageError:
                 resume(False)
                 return
@@ -414,14 +415,14 @@ class PageStore:
         """Protect the trees `roots` for `PAGES_STAGED_MS`, and release those that `holder` protected before."""
         holders = self._holders(key)
         holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
-        self._held.pop(key, None)
-        self._held[key] = holders
-        if len(self._held) > PAGED_KEYS_NOTED_MAX:
-            del self._held[next(iter(self._held))]
+        self._held_trees.pop(key, None)
+        self._held_trees[key] = holders
+        if len(self._held_trees) > PAGED_KEYS_NOTED_MAX:
+            del self._held_trees[next(iter(self._held_trees))]
 
     def _holders(self, key: bytes) -> dict[int, tuple[list[bytes], float]]:
         now_ms = self._clock.monotonic_ms()
-        return {holder: held for holder, held in self._held.get(key, {}).items() if now_ms <= held[1]}
+        return {holder: held for holder, held in self._held_trees.get(key, {}).items() if now_ms <= held[1]}
 
     def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
         """Protect trees that no record refers to yet for `PAGES_STAGED_MS`, and release the trees `instead_of`."""
@@ -498,14 +499,14 @@ class PageStore:
         self._note_added(key, ids)
         self._note_written(key, 0)
 
-    def take(self, push: PagesPush) -> None:
+    def store_pushed(self, push: PagesPush) -> None:
         """Store the pages that a peer has pushed. If this node lacks the trees that they build on, only cache them."""
         key, sources, entry = push.key, push.sources, push.entry
         if self._missing(key, sources):
             for encoded in push.pages:
                 self.remember(id_of(encoded), encoded)
             if entry:
-                self._early.append(push)
+                self._early_pushes.append(push)
         elif not entry:
             self.put_all(key, [id_of(encoded) for encoded in push.pages], push.pages, sources)
         elif self.logs.has_room() and self.may_log(key):
@@ -518,12 +519,12 @@ class PageStore:
     def take_early(self, key: bytes) -> None:
         """Retry the key's pushed pages that arrived before the trees they build on. Call it after fetching pages, or
         this node might never catch up with a busy key."""
-        for _ in range(len(self._early)):
-            push = self._early.popleft()
+        for _ in range(len(self._early_pushes)):
+            push = self._early_pushes.popleft()
             if push.key == key:
-                self.take(push)
+                self.store_pushed(push)
             else:
-                self._early.append(push)
+                self._early_pushes.append(push)
 
     def put_all(self, key: bytes, ids: list[bytes], pages: list[bytes], below: list[bytes]) -> None:
         """Store `pages`, children first. Children that are not among them must be in the already stored trees

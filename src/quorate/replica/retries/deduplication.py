@@ -39,7 +39,7 @@ from quorate.values.versions.retention import is_time, may_have_dropped
 LookUp = Callable[[int], list[DeduplicationEntry]]
 """Returns the deduplication entries for an operation id of one key."""
 
-_NOTHING: Final = Record({}, [])
+_EMPTY_RECORD: Final = Record({}, [])
 _decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
 
 
@@ -65,7 +65,7 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
 
     An entry uses the full id if `old` has it, because 40-bit names would collide among all the writes to a busy key.
     """
-    before = old or _NOTHING
+    before = old or _EMPTY_RECORD
     changed = [one for one in new.siblings if one.ended and one not in before.siblings]
     if not changed:
         return []
@@ -122,7 +122,7 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
     return len(set(ended).difference(earlier)) >= room // 2
 
 
-def covered(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
+def covered_entries(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
     """The entries whose replacing write is covered by `clock`. The others would hide a value before its replacement has
     arrived."""
     return [one for one in entries if covers(clock, one[1], one[2])]
@@ -136,11 +136,11 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     """
     ended_at: dict[int, int] = {}
     for attempt in attempts_in_doubt(record):
-        if entries := covered(look_up(attempt.operation), record.clock):
+        if entries := covered_entries(look_up(attempt.operation), record.clock):
             ended_at[attempt.operation] = min([one[3] for one in entries])
     if not ended_at:
         return record
-    siblings = [_naming(one, ended_at) for one in record.siblings]
+    siblings = [_with_ended_names(one, ended_at) for one in record.siblings]
     if siblings == record.siblings:
         return record
     restored = Record(record.clock, siblings, record.elements)
@@ -150,7 +150,7 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
     return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)
 
 
-def _naming(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
+def _with_ended_names(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     ended = sibling.ended
     if sibling.operation in ended_at or not may_have_dropped(ended):
         return sibling

@@ -62,7 +62,7 @@ class DeduplicationStore:
         self.on_key_in_doubt: Callable[[], None] = lambda: None
         """Called when a key is added to `keys_in_doubt`."""
 
-    def note(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
+    def record_replaced(self, key: bytes, old: Record | None, new: Record, is_hint: bool = False) -> None:
         """Queue an entry for each write that `new` lists as replaced and `old` did not. Call this before writing `new`,
         so that both go into one batch."""
         if old is not None and old.siblings == new.siblings:

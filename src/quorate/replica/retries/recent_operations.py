@@ -61,7 +61,7 @@ class RecentOperations:
         """The monotonic time at which the newer tables, `_ids` and `_gaps`, were started."""
         self._complete_since_ms = -inf if store_is_empty else self._began_ms
 
-    def note(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
+    def record_write(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
         """Remember that this node stores a write with this id."""
         self._remember(key, operation, _DELETE if delete else _hash(value))
 
@@ -74,7 +74,7 @@ class RecentOperations:
         """Remember the ids of the siblings in `record`, which this node stores."""
         for sibling in record.siblings:
             if operation := sibling.operation:
-                self.note(key, operation, sibling.value, sibling.kind == TOMBSTONE)
+                self.record_write(key, operation, sibling.value, sibling.kind == TOMBSTONE)
 
     def note_merged(self, key: bytes, known: VersionVector, theirs: Record) -> None:
         """Remember the ids in `theirs`, which is merged into a record with the clock `known`. Also note if `theirs`

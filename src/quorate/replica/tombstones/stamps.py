@@ -67,7 +67,7 @@ class CollectionStamps:
         """The latest time of any stamp that this store has seen in `partitions`."""
         return max((self._latest_ms.get(partition, 0) for partition in partitions), default=0)
 
-    def heard(self, partitions: Iterable[int], time_ms: int) -> None:
+    def observe_time(self, partitions: Iterable[int], time_ms: int) -> None:
         """Record that a peer knows a stamp with this time, so that this store's next stamp is later."""
         for partition in partitions:
             self._latest_ms[partition] = max(self._latest_ms.get(partition, 0), time_ms)
@@ -94,7 +94,7 @@ class CollectionStamps:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed < stamp, "stamps are confirmed in ascending order"
             self._set(partition, (stamp, collected))
-        self.heard(partitions, time_of(stamp))
+        self.observe_time(partitions, time_of(stamp))
 
     def conclude(self, partitions: Iterable[int], stamp: int) -> None:
         """Record that all members have confirmed the collection `stamp`. From now on, any replica may remove the
@@ -104,7 +104,7 @@ class CollectionStamps:
             assert confirmed >= stamp, "a collection follows its proof"
             self._set(partition, (confirmed, max(collected, stamp)))
 
-    def meet(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
+    def merge_peer_stamps(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
         """Merge a peer's stamps, and return the partitions in which the peer knew of a later collection.
 
         `number` is this node's member number, used to ignore collections from before the node joined. Pass 0 if the
@@ -113,7 +113,7 @@ class CollectionStamps:
         """
         news = []
         for partition, pair in theirs.items():
-            self.heard((partition,), max(map(time_of, pair)))
+            self.observe_time((partition,), max(map(time_of, pair)))
             confirmed, collected = self.stamps.get(partition, NONE)
             latest = pair[1]
             if latest <= collected or latest >> TIME_BITS < number:
@@ -124,7 +124,7 @@ class CollectionStamps:
                 self.missed[partition] = latest
         return news
 
-    def compare_alone(self, theirs: Mapping[int, Stamps]) -> list[int]:
+    def reset_single_node_stamps(self, theirs: Mapping[int, Stamps]) -> list[int]:
         """Reset the stamps from the cluster's time as a single node that differ from a peer's. Returns their
         partitions.
 

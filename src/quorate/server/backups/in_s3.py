@@ -184,7 +184,7 @@ class S3PartWriter(Writer[ObjectStore]):
         """Leave the files to the next backup, because an upload of their list may succeed after it has timed out."""
 
 
-def drop_spare_parts(backup: Backup, room_bytes: int) -> None:
+def drop_redundant_parts(backup: Backup, room_bytes: int) -> None:
     """Leave out parts, largest first, until `backup` fits. The others must still have every acknowledged write."""
     for node in sorted(backup.parts, key=lambda node: -backup.parts[node].size_bytes):
         if backup.size_bytes <= room_bytes or backup.uncovered()[0]:

@@ -75,17 +75,17 @@ class ObjectStore:
     def sizes(self, folder: str) -> Iterator[tuple[str, int]]:
         """Yield the name and size of every object below `folder`, with names relative to that folder."""
         key = self._key(folder)
-        with self._explained(folder):
+        with self._translate_errors(folder):
             for page in self._store.list(key or None):
                 yield from ((one["path"][len(key) :].lstrip("/"), one["size"]) for one in page)
 
     def size(self, name: str) -> int:
-        with self._explained(name):
+        with self._translate_errors(name):
             return self._store.head(self._key(name))["size"]
 
     def pieces(self, name: str) -> Iterator[bytes]:
         """Yield the content of one version of an object. Each piece is a request with its own retries."""
-        with self._explained(name):
+        with self._translate_errors(name):
             head = self._store.head(self._key(name))
             for start in range(0, head["size"], PIECE_BYTES):
                 span = (start, min(start + PIECE_BYTES, head["size"]))
@@ -114,7 +114,7 @@ class ObjectStore:
         body = b"".join(pieces) if size <= PIECE_BYTES else watched()
         piece_bytes = max(PIECE_BYTES, size // _UPLOAD_PIECES_MAX + 1)
         try:
-            with self._explained(name):
+            with self._translate_errors(name):
                 self._store.put(self._key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT)
         finally:
             if failures:
@@ -124,7 +124,7 @@ class ObjectStore:
         """Delete these objects, if they exist. Each takes a request, because some services refuse bulk deletes."""
 
         def delete_one(name: str) -> None:
-            with contextlib.suppress(FileNotFoundError), self._explained(name):
+            with contextlib.suppress(FileNotFoundError), self._translate_errors(name):
                 self._store.delete(self._key(name))
 
         with ThreadPoolExecutor(_DELETES_IN_FLIGHT) as pool:
@@ -158,7 +158,7 @@ class ObjectStore:
         )
 
     @contextlib.contextmanager
-    def _explained(self, name: str) -> Iterator[None]:
+    def _translate_errors(self, name: str) -> Iterator[None]:
         """Translate the library's errors, whose texts can quote the whole signed request."""
         try:
             from obstore.exceptions import BaseError  # noqa: PLC0415 - an optional dependency
@@ -167,14 +167,14 @@ class ObjectStore:
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
-            raise _translated(f"{self}/{name}".rstrip("/"), error) from None
+            raise _translate_error(f"{self}/{name}".rstrip("/"), error) from None
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # A panic in Rust, whose class cannot be imported.
                 raise
             raise CallerError(f"the S3 library cannot make a request for {self}. Check the AWS_ variables") from None
 
 
-def _translated(url: str, error: Exception) -> QuorateError | FileNotFoundError:
+def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundError:
     text = str(error)
     code = "".join(re.findall(r"<Code>(\w{1,64})</Code>", text)[:1])
     if code in _ADVICE:

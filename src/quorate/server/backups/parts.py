@@ -177,7 +177,7 @@ class Backup(msgspec.Struct):
             return uncovered_partitions(metadata, copies, receiving, regions)
 
         found = without(frozenset(), set())
-        more = sum(without(nodes, lost) - found for nodes, lost in _lacking(self.gaps or {}, partitions).items())
+        more = sum(without(nodes, lost) - found for nodes, lost in _gaps_by_nodes(self.gaps or {}, partitions).items())
         return min(found + more, partitions), partitions
 
     def exclude(self, node: str, problem: str) -> None:
@@ -187,7 +187,7 @@ class Backup(msgspec.Struct):
         self.damaged.pop(node, None)
 
 
-def _lacking(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
+def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
     """Group the unreadable ranges: for each set of nodes that all lack some key, return the partitions of such keys.
 
     Gaps that do not overlap do no harm, because another part has the key.

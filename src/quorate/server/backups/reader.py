@@ -48,8 +48,8 @@ from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
 from quorate.values.pages.page_set import PAGES, PageSet, Rows, children_in, id_of, page_key, rows_in
-from quorate.values.registers.registers import joined, may_have_pending, trace_in
-from quorate.values.transactions.intents import restored
+from quorate.values.registers.registers import may_have_pending, merge_encoded, trace_in
+from quorate.values.transactions.intents import resolve_for_restore
 from quorate.values.transactions.traces import ANY
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.contexts import context_of
@@ -65,7 +65,7 @@ BUCKETS_LISTED_MAX: Final = 1_000
 _KEYS_LISTED_MAX: Final = 20
 
 
-def _resolved(body: bytes) -> bytes:
+def _resolve_siblings(body: bytes) -> bytes:
     try:
         record = decode_record(body)
     except msgspec.DecodeError:
@@ -80,7 +80,7 @@ def _may_have_deduplication(snapshot: Snapshot) -> bool:
         return True
 
 
-def _hinted(key: bytes, stored: bytes) -> StoredRecord:
+def _hint_as_record(key: bytes, stored: bytes) -> StoredRecord:
     return split_hint_key(key)[1], unpack_hint(key, stored).body
 
 
@@ -109,11 +109,11 @@ class BackupReader:
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = []
         for node in self._snapshots:
-            streams.append(self._whole(node, Space.DATA, b""))
-            streams += [self._whole(node, Space.HINTS, replica) for replica in self._hinted_replicas(node)]
+            streams.append(self._intact_records(node, Space.DATA, b""))
+            streams += [self._intact_records(node, Space.HINTS, replica) for replica in self._hinted_replicas(node)]
         prefix = named = b""
         is_live = shows_one = False
-        for key, body in merged_records(streams, self._is_register, self._synced):
+        for key, body in merged_records(streams, self._is_register, self._merge_records):
             if not (prefix and key.startswith(prefix)):
                 partition, stored, _ = split_storage_key(key)
                 prefix, named = storage_key(partition, stored, b""), storage_key(partition, bucket_name(stored), b"")
@@ -122,7 +122,7 @@ class BackupReader:
                 continue
             if may_have_pending(body) or may_be_paged(body):
                 try:
-                    body = restored(key, body, body_of, self._pages_of(key))  # noqa: PLW2901
+                    body = resolve_for_restore(key, body, body_of, self._pages_of(key))  # noqa: PLW2901
                     deque(self.pages(body), maxlen=0)
                 except PagesMissing:
                     self._note_lost(key)
@@ -130,11 +130,14 @@ class BackupReader:
             if self._with_deduplication:
                 body = self._without_ended_attempts(key, body, shows_one)  # noqa: PLW2901
             if not body.startswith(_NEVER_WRITTEN, 1):
-                yield key if named == prefix else named + key[len(prefix) :], _resolved(body) if shows_one else body
+                yield (
+                    key if named == prefix else named + key[len(prefix) :],
+                    _resolve_siblings(body) if shows_one else body,
+                )
 
     def pages(self, body: bytes) -> Iterator[bytes]:
         """Yield the encoded pages of the record that `records` has just yielded, children first."""
-        return self._stored_pages.below(self._pages, roots_in(body))
+        return self._stored_pages.pages_under(self._pages, roots_in(body))
 
     def _without_ended_attempts(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
         """Remove siblings that are duplicates from retries. The parts may be from two sides of a partition that had
@@ -159,7 +162,7 @@ class BackupReader:
             self._pages = self._stored_pages.of(key)
         return self._pages
 
-    def _synced(self, key: bytes, left: Record, right: Record) -> Record:
+    def _merge_records(self, key: bytes, left: Record, right: Record) -> Record:
         try:
             return synced(self._pages_of(key), left, right)
         except PagesMissing:
@@ -169,7 +172,7 @@ class BackupReader:
     def _note_lost(self, key: bytes) -> None:
         log.warning("a page of the collection under %r is damaged in every part", key)
         for node in self._snapshots:
-            self._note(node, Gap(Space.DATA, key, key + b"\0"))
+            self._record_gap(node, Gap(Space.DATA, key, key + b"\0"))
 
     def _body_of(self, name: KeyName) -> bytes | None:
         """Return the merged record of one key in any `conflicts=none` bucket, to look up a transaction's commit
@@ -180,7 +183,7 @@ class BackupReader:
             with suppress(DamagedRecord):  # Skip a damaged copy. It is counted when the scan reaches its key.
                 if (stored := snapshot.get(Space.DATA, key)) is not None:
                     bodies.append(unpack(key, stored)[2])
-        return joined(bodies, lambda left, right: left) if bodies else None
+        return merge_encoded(bodies, lambda left, right: left) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
         return self._newest.properties(bucket_name(bucket_of_storage_key(key))).serialised
@@ -196,22 +199,22 @@ class BackupReader:
 
     def _hinted_replicas(self, node: str) -> Iterator[bytes]:
         snapshot, start = self._snapshots[node], b"\0\0"
-        while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._note, node)), None):
+        while first := next(readable_pairs(snapshot, Space.HINTS, start, END, partial(self._record_gap, node)), None):
             yield first[0][:2]
             start = prefix_end(first[0][:2])
 
-    def _whole(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
+    def _intact_records(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
         """Yield the intact records under `prefix` in the part of `node`, and record the gaps."""
-        snapshot, note, has_hints = self._snapshots[node], partial(self._note, node), space == Space.HINTS
+        snapshot, note, has_hints = self._snapshots[node], partial(self._record_gap, node), space == Space.HINTS
         for start, end in self._ranges():
             for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):
                 try:
-                    yield _hinted(key, stored) if has_hints else (key, unpack(key, stored)[2])
+                    yield _hint_as_record(key, stored) if has_hints else (key, unpack(key, stored)[2])
                 except DamagedRecord as error:
                     note(Gap(space, key, key + b"\0"))
                     log.warning("%s", error)
 
-    def _note(self, node: str, gap: Gap) -> None:
+    def _record_gap(self, node: str, gap: Gap) -> None:
         self.damaged += 1
         gaps = self.gaps[node]
         gaps.append(gap)
@@ -252,9 +255,9 @@ class BackupPages:
         return PageSet(key, rows)
 
     def _encoded(self, key: bytes, page: bytes) -> bytes | None:
-        return self._stored(key, page) or self._logged(key, page)
+        return self._stored(key, page) or self._logged_page(key, page)
 
-    def _logged(self, key: bytes, page: bytes) -> bytes | None:
+    def _logged_page(self, key: bytes, page: bytes) -> bytes | None:
         if self._logs[0] != key:
             self._logs = (key, [_log_in(snapshot, key) for snapshot in self._snapshots])
         for log in self._logs[1]:
@@ -272,13 +275,13 @@ class BackupPages:
                     return encoded
         return None
 
-    def below(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
+    def pages_under(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the encoded pages of the trees under `roots`, children first. Raises `PagesMissing`."""
         for root in roots:
             encoded = pages.made[root].encoded if root in pages.made else self._encoded(pages.key, root)
             if encoded is None:
                 raise PagesMissing(pages, [root])
-            yield from self.below(pages, children_in(encoded))
+            yield from self.pages_under(pages, children_in(encoded))
             yield encoded
 
 

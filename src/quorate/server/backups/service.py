@@ -59,7 +59,7 @@ class _Written:
         lacks_transactions = node.storage.emptied.affects_live_keys
         self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.bootstrap.partitions)
         self.traces = node.storage.registers.traced.traces()
-        self.receives_hints = bool(node.bootstrap.owing)
+        self.receives_hints = bool(node.bootstrap.peers_with_hints)
         self.paused = node.backup_pause.holds_for_backup
         """True if transactions were paused when the backup began. They must stay paused until the store is copied."""
         self.pinned = False
@@ -88,7 +88,7 @@ class BackupService:
         self._copy_store = copy_store
         self._copy = copy = directory.store_path / "backup"
         self._last_path = directory.path / LAST_BACKUP_NAME
-        self._pruning = False
+        self._is_pruning = False
         self._scheduler = scheduler
         self._written: _Written | None = None
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
@@ -108,7 +108,7 @@ class BackupService:
             assert self._written is not None
             reply(Failure("caller", f"this node is still writing backup {self._written.backup_id}"))
             return
-        if self._pruning:
+        if self._is_pruning:
             reply(Failure("caller", "this node is still removing old backups"))
             return
         if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_id(backup_id)):
@@ -165,7 +165,7 @@ class BackupService:
         return None if self._written is None else msgspec.convert(self._document(), LastBackup)
 
     def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
-        if self._running() or self._pruning:
+        if self._running() or self._is_pruning:
             reply(Failure("caller", "this node is still writing or removing a backup"))
             return
         identity, members = self._identity, [member.name for member in self._node.ring().members]
@@ -178,9 +178,9 @@ class BackupService:
                 archive.require_cluster(identity.cluster_id)
                 return {"removed": archive.prune(identity.name, keep, members)}
             finally:
-                self._pruning = False
+                self._is_pruning = False
 
-        self._pruning = True
+        self._is_pruning = True
         self._in_thread(remove, f"cannot remove old backups from {folder}", reply)
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:

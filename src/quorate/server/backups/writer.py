@@ -141,7 +141,7 @@ class Writer(ABC, Generic[Target]):
         """Add the file `source` to the part. `known` is the file of the same name in the latest part."""
         size, digest = source.stat().st_size, xxh3_128()
         if known is not None and known.size_bytes == size:
-            for piece in self._paced(source):
+            for piece in self._read_throttled(source):
                 digest.update(piece)
             if digest.hexdigest() == known.checksum and self._share(known):
                 self.progress.done_bytes += size
@@ -149,7 +149,7 @@ class Writer(ABC, Generic[Target]):
             digest.reset()
 
         def content() -> Iterator[bytes]:
-            for piece in self._paced(source):
+            for piece in self._read_throttled(source):
                 digest.update(piece)
                 yield piece
                 self.progress.done_bytes += len(piece)
@@ -158,7 +158,7 @@ class Writer(ABC, Generic[Target]):
         file = self._store(StoredFile(source.name, size, ""), content())
         return replace(file, checksum=digest.hexdigest())
 
-    def _paced(self, source: Path) -> Iterator[bytes]:
+    def _read_throttled(self, source: Path) -> Iterator[bytes]:
         """Yield the content of `source` at a limited rate. Raises `BackupFailed` if the node is stopping."""
         for piece in pieces(source):
             now_s = time.monotonic()

@@ -126,7 +126,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
             "running cluster: add --join HOST:PORT, the peer address of a member"
         )
 
-    def renewed(self, value: RingValue) -> ClusterFile:
+    def with_ring(self, value: RingValue) -> ClusterFile:
         """Return this file updated to the ring `value`. Raises `PeerError` if `value` is not a valid ring."""
         if value == self.founding():
             return msgspec.structs.replace(self, new=False)
@@ -218,7 +218,7 @@ def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
     # A file that was copied by hand may be readable by others, so make it private again.
     if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
         path.chmod(_PRIVATE)
-    return cluster if cluster.feature_level >= MIGRATING_LEVEL else _migrated(path, cluster, secret)
+    return cluster if cluster.feature_level >= MIGRATING_LEVEL else _migrate_file(path, cluster, secret)
 
 
 def stored_cluster_file(path: Path) -> ClusterFile | None:
@@ -227,7 +227,7 @@ def stored_cluster_file(path: Path) -> ClusterFile | None:
     return read_as(path, ClusterFile, "the cluster file", remedy)
 
 
-def _migrated(path: Path, old: ClusterFile, secret: str) -> ClusterFile:
+def _migrate_file(path: Path, old: ClusterFile, secret: str) -> ClusterFile:
     try:
         if old.has_format_1:
             key = decode_secret(secret or old.secret)

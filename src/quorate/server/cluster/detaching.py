@@ -60,7 +60,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         if identity.engine != "memory":
             _convert_store(directory.store_path, cluster_id, peers)
         if cluster.cluster_id != cluster_id:
-            converted = cluster.renewed(of_another_cluster(cluster.founding(), cluster_id, peers))
+            converted = cluster.with_ring(of_another_cluster(cluster.founding(), cluster_id, peers))
             write_cluster_file(directory.cluster_path, replace(converted, addresses=None, copy_of=origin))
         level = max(identity.feature_level, MIGRATING_LEVEL)
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)

@@ -35,7 +35,7 @@ from quorate.server.cluster.cluster_file import (
     stored_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import Standing, given_cluster, identify
+from quorate.server.cluster.identity import StartupIdentity, given_cluster, identify
 from quorate.server.configuration import NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import reason
@@ -80,7 +80,7 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
     )
 
 
-def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: Standing) -> Conversion:
+def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: StartupIdentity) -> Conversion:
     """Plan the conversion without writing anything. Raises `StartupError` if it is not possible."""
     identity, cluster = standing.identity, standing.cluster
     # Choose the secret in the same order as format 1, which did not store a configured secret.
@@ -120,7 +120,7 @@ def correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -
                 change_stored_rings(engine, corrected)
     except (OSError, StorageError, PeerError) as error:
         raise StartupError(f"cannot change the secret in {directory.path}: {error}") from None
-    write_cluster_file(directory.cluster_path, kept.renewed(corrected(kept.founding())))
+    write_cluster_file(directory.cluster_path, kept.with_ring(corrected(kept.founding())))
     log.warning(
         "this node was last started with another secret, and uses the new one. All nodes need the same secret until "
         "you run `quorate secret rotate`"
@@ -197,7 +197,7 @@ def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> Clu
     addresses = cluster.addresses
     if addresses is None and before != now:
         addresses = OwnAddresses(before.client_address, before.http_address, before.peer_address)
-    return replace(cluster.renewed(ring), addresses=addresses)
+    return replace(cluster.with_ring(ring), addresses=addresses)
 
 
 def _convert_store(path: Path, upgrade: Conversion) -> None:

@@ -29,10 +29,10 @@ from math import inf
 from typing import NamedTuple
 
 from quorate.metadata.messages import Candidacy
-from quorate.node.admin.plans.candidates import malformed
+from quorate.node.admin.plans.candidates import invalid_reason
 
 
-class _Present(NamedTuple):
+class _PresentCandidate(NamedTuple):
     candidacy: Candidacy
     since_s: float
     """When the node's first answer arrived. It has answered every request since then."""
@@ -44,18 +44,18 @@ class Founders:
     """What the node `own` has learned of the others on its list, `own.peers`. Times are monotonic seconds."""
 
     def __init__(self, own: Candidacy) -> None:
-        self._own = own
-        self._present: dict[str, _Present] = {}
-        self._told_first_s = -inf
+        self._own_candidacy = own
+        self._present_candidates: dict[str, _PresentCandidate] = {}
+        self._announced_first_s = -inf
 
     def on_asked(self, candidacy: Candidacy, now_s: float) -> None:
         """Record that this node has answered another candidate as a candidate."""
-        if candidacy.peer_address == self._own.peers[0]:
-            self._told_first_s = now_s
+        if candidacy.peer_address == self._own_candidacy.peers[0]:
+            self._announced_first_s = now_s
 
-    def believes(self, asked_s: float) -> bool:
+    def accepts_reply(self, asked_s: float) -> bool:
         """True if this node may become a member through the reply to a request that it sent at `asked_s`."""
-        return asked_s > self._told_first_s
+        return asked_s > self._announced_first_s
 
     def on_answer(self, address: str, candidacy: Candidacy, asked_s: float, now_s: float) -> str:
         """Record that the node at `address` has answered as a candidate to the request sent at `asked_s`.
@@ -66,38 +66,43 @@ class Founders:
         if fault:
             self.on_silence(address)
             return fault
-        before = self._present.get(address)
+        before = self._present_candidates.get(address)
         same = before is not None and before.candidacy == candidacy
-        self._present[address] = _Present(candidacy, before.since_s if before and same else now_s, asked_s)
+        self._present_candidates[address] = _PresentCandidate(
+            candidacy, before.since_s if before and same else now_s, asked_s
+        )
         return ""
 
     def on_silence(self, address: str) -> None:
         """Record that the node at `address` did not answer, or is not a candidate."""
-        self._present.pop(address, None)
+        self._present_candidates.pop(address, None)
 
     @property
     def missing(self) -> list[str]:
         """Return the addresses on the list that have not answered as candidates with the same list."""
-        others = [address for address in self._own.peers if address != self._own.peer_address]
-        return [address for address in others if address not in self._present]
+        others = [address for address in self._own_candidacy.peers if address != self._own_candidacy.peer_address]
+        return [address for address in others if address not in self._present_candidates]
 
     @property
     def is_first(self) -> bool:
         """True if this node has the lowest address on the list, and so is the one that founds the cluster."""
-        return self._own.peer_address == self._own.peers[0]
+        return self._own_candidacy.peer_address == self._own_candidacy.peers[0]
 
-    def agreed(self) -> list[Candidacy]:
+    def founding_members(self) -> list[Candidacy]:
         """Return the members of the cluster that this node should found now, or an empty list if it must wait."""
         if self.missing or not self.is_first:
             return []
-        present = self._present.values()
+        present = self._present_candidates.values()
         if max(one.since_s for one in present) > min(one.asked_s for one in present):
             return []
-        return [self._own, *(self._present[address].candidacy for address in self._own.peers[1:])]
+        return [
+            self._own_candidacy,
+            *(self._present_candidates[address].candidacy for address in self._own_candidacy.peers[1:]),
+        ]
 
     def _fault(self, address: str, candidacy: Candidacy) -> str:
-        own = self._own
-        if fault := malformed(candidacy):
+        own = self._own_candidacy
+        if fault := invalid_reason(candidacy):
             return f"cannot be a member: {fault}"
         if candidacy.peers != own.peers:
             only_there = ", ".join(peer for peer in candidacy.peers if peer not in own.peers) or "nothing"
@@ -109,7 +114,7 @@ class Founders:
         if candidacy.peer_address != address:
             return f"is {candidacy.name}, whose address is {candidacy.peer_address}. Name each node once in --peers"
         taken = {own.name: own.peer_address}
-        taken |= {one.candidacy.name: at for at, one in self._present.items() if at != address}
+        taken |= {one.candidacy.name: at for at, one in self._present_candidates.items() if at != address}
         if candidacy.name in taken:
             return f"is called '{candidacy.name}', as {taken[candidacy.name]} is. Start one of them with another --name"
         return ""

@@ -51,7 +51,7 @@ HTTP_OFFSET = 100
 LISTEN_DEFAULT = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
 
 
-class Became(NamedTuple):
+class NewMembership(NamedTuple):
     """The membership that a node with a new directory has received by joining or founding a cluster."""
 
     identity: Identity
@@ -60,7 +60,7 @@ class Became(NamedTuple):
     """False if the node is an existing member that has lost its disk."""
 
 
-class Standing(msgspec.Struct, frozen=True):
+class StartupIdentity(msgspec.Struct, frozen=True):
     """The identity, cluster and addresses of a node, which are all determined before it opens its store."""
 
     identity: Identity
@@ -85,7 +85,9 @@ class Standing(msgspec.Struct, frozen=True):
         return self.cluster.new or self.identity.engine == "memory"
 
 
-def identify(configuration: NodeConfiguration, directory: DataDirectory, joined: Became | None = None) -> Standing:
+def identify(
+    configuration: NodeConfiguration, directory: DataDirectory, joined: NewMembership | None = None
+) -> StartupIdentity:
     """This node's identity, or the one that a new directory would get. Writes nothing; raises `StartupError`.
 
     `joined`: the membership that the node has just received, if any.
@@ -100,18 +102,18 @@ def identify(configuration: NodeConfiguration, directory: DataDirectory, joined:
     elif joined is not None:
         identity, cluster, made = joined
     else:
-        identity, cluster, made = _found(configuration, directory, given)
+        identity, cluster, made = _identify_new_directory(configuration, directory, given)
     # Store the configured password in the cluster file too, for later starts without it and for nodes that join.
     cluster = msgspec.structs.replace(cluster, password=configuration.password or cluster.password)
     member = cluster.ring.member(identity.number)
-    own = _reached(configuration, member, _remembered(cluster, member))
+    own = _with_addresses(configuration, member, _last_addresses(cluster, member))
     moved = OwnAddresses(own.client_address, own.http_address, own.peer_address)
     listen = {what: getattr(configuration, f"{what}_listen") or getattr(moved, what) for what in LISTEN_DEFAULT}
     warnings = _address_warnings(member, own)
     exposed = check_exposure(listen, cluster.password, decode_secret(cluster.secret), configuration.insecure)
     clear_text = clear_text_warning(listen, bool(configuration.tls_certificate), configuration.tls_optional)
     warnings += filter(None, (exposed, clear_text))
-    return Standing(
+    return StartupIdentity(
         identity=identity,
         cluster=msgspec.structs.replace(cluster, addresses=moved if own != member else None),
         own=own,
@@ -131,7 +133,7 @@ def refuse_retired(path: Path) -> None:
         )
 
 
-def establish(standing: Standing, directory: DataDirectory) -> None:
+def establish(standing: StartupIdentity, directory: DataDirectory) -> None:
     """Write the cluster file and identity to the data directory. Call it after every check that could refuse the start.
 
     The identity is written last, and the directory counts as new until then. Raises `StartupError`.
@@ -217,7 +219,7 @@ def _resume(
     return cluster
 
 
-def _found(
+def _identify_new_directory(
     configuration: NodeConfiguration, directory: DataDirectory, given: ClusterFile | None
 ) -> tuple[Identity, ClusterFile, bool]:
     """Determine the identity for a new directory, and whether it founds a new cluster."""
@@ -309,13 +311,13 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
     return found_cluster(new_id(), members, configuration)
 
 
-def _remembered(cluster: ClusterFile, member: Member) -> OwnAddresses | None:
+def _last_addresses(cluster: ClusterFile, member: Member) -> OwnAddresses | None:
     """The last addresses in the cluster file, unless they are those of another member, whose file was copied."""
     others = {other.peer_address for other in cluster.ring.members if other.number != member.number}
     return None if cluster.addresses is None or cluster.addresses.peer in others else cluster.addresses
 
 
-def _reached(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
+def _with_addresses(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
     """`member` with its addresses: the configured ones, else its last ones, else the ring's.
 
     HTTP follows the client port, unless it has its own address.

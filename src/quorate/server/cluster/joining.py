@@ -29,7 +29,7 @@ import uvloop
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.adapters.transport.candidate import answering, ask, cluster_at
+from quorate.adapters.transport.candidate import answer_candidates, ask, cluster_at
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
@@ -45,7 +45,7 @@ from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.admin.plans.candidates import as_member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
-from quorate.server.cluster.identity import Became, addresses_of_new, given_cluster
+from quorate.server.cluster.identity import NewMembership, addresses_of_new, given_cluster
 from quorate.server.cluster.waiting_health import health_answered
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
@@ -74,16 +74,18 @@ class Application(NamedTuple):
     tls: PeerTls
 
 
-def wait_to_be_joined(configuration: NodeConfiguration, directory: DataDirectory, attached: bool) -> Became | None:
+def wait_to_be_joined(
+    configuration: NodeConfiguration, directory: DataDirectory, attached: bool
+) -> NewMembership | None:
     """Wait until the node in this new directory is a member. Return None if it is stopped first. Raises
     `StartupError`."""
     application = prepare(configuration, directory)
     candidacy = application.candidacy
     log_as(configuration, candidacy.name, attached)
-    tls = ClientTls.configured(configuration)
-    directory.stand(Candidate(candidacy.id, candidacy.name, candidacy.key))
+    tls = ClientTls.from_configuration(configuration)
+    directory.save_candidate(Candidate(candidacy.id, candidacy.name, candidacy.key))
 
-    async def wait() -> Became | None:
+    async def wait() -> NewMembership | None:
         stopping = asyncio.Event()
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = Waiting(application, EventWriter(candidacy.name).emit)
@@ -208,14 +210,14 @@ class Waiting:
         self._cluster_id = application.cluster_id
         self.doing = ""
         """What the node is waiting for, as the end of the sentence "This node is …"."""
-        self._answered = False
+        self._has_answer = False
         self._all_asked = False
-        self._announced = False
+        self._has_announced = False
         self._returns = False
         """True if the node is a member that has lost its disk, which needs no operator's approval."""
-        self._all_there = False
+        self._all_present = False
         """True once every other founder has answered at least once."""
-        self._over = False
+        self._finished = False
         self._wake = asyncio.Event()
         """Set to start the next round early: when the node has become a member, or has learned of more members."""
         self._failure = ""
@@ -224,14 +226,14 @@ class Waiting:
         self._founders = Founders(application.candidacy) if application.candidacy.peers else None
         self._other_secret: set[str] = set()
         """Addresses that have refused this node for its cluster secret."""
-        self._joined: Became | None = None
-        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._membership: NewMembership | None = None
+        self._ask_tasks: dict[str, asyncio.Task[None]] = {}
         self._asked_up_to = 0
         self._silent: set[str] = set()
         """Addresses that did not answer the last question."""
-        self._said: set[tuple[str, str]] = set()
+        self._logged_problems: set[tuple[str, str]] = set()
 
-    async def run(self, stopping: asyncio.Event) -> Became | None:
+    async def run(self, stopping: asyncio.Event) -> NewMembership | None:
         """Send candidacies until the node is a member. Return None if `stopping` is set first.
 
         Raises `StartupError` if the node can never join. A founder also listens, because each must answer all others.
@@ -242,25 +244,25 @@ class Waiting:
             if (founders := self._founders) is not None:
                 now_s = asyncio.get_running_loop().time
                 own = application.listen, application.candidacy, self._secret
-                answers = answering(*own, lambda other: founders.on_asked(other, now_s()), application.tls)
+                answers = answer_candidates(*own, lambda other: founders.on_asked(other, now_s()), application.tls)
                 await stack.enter_async_context(answers)
             await self._ask_all(stopping)
         if self._failure:
             raise StartupError(self._failure)
-        return self._joined
+        return self._membership
 
     async def _ask_all(self, stopping: asyncio.Event) -> None:
         try:
-            while not stopping.is_set() and not self._over:
+            while not stopping.is_set() and not self._finished:
                 self._wake.clear()
-                self._all_asked = self._answered
+                self._all_asked = self._has_answer
                 for address in self._next_addresses():
-                    if address not in self._asking:
-                        self._asking[address] = asyncio.create_task(self._ask(address))
+                    if address not in self._ask_tasks:
+                        self._ask_tasks[address] = asyncio.create_task(self._ask(address))
                 await unless_stopped(self._wake, stopping, CANDIDACY_INTERVAL_MS / 1000)
                 self._report_founders()
         finally:
-            tasks = list(self._asking.values())
+            tasks = list(self._ask_tasks.values())
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -289,30 +291,30 @@ class Waiting:
             if self._trusts_one_address or error.proven:
                 self._fail(f"{address} refused this node: {error}")
             else:
-                self._say_once(address, f"refused this node: {error}")
+                self._log_once(address, f"refused this node: {error}")
         except (OSError, PeerError, CallerError) as error:
             self._silent.add(address)
             if isinstance(error, PeerError) and self._trusts_one_address:
                 self._fail(f"{address} is not a member's peer port: {error}")
             if self._founders is None or isinstance(error, PeerError):
-                self._say_once(address, f"cannot be reached: {str(error) or type(error).__name__}; retrying")
+                self._log_once(address, f"cannot be reached: {str(error) or type(error).__name__}; retrying")
         else:
             self._other_secret.discard(address)
             if isinstance(answer.reply, Candidacy):
                 candidate = answer.reply
-            elif self._founders is None or self._founders.believes(asked_s):
+            elif self._founders is None or self._founders.accepts_reply(asked_s):
                 self._on_answer(answer.name, answer.cluster_id, answer.reply)
         finally:
-            self._asking.pop(address, None)
+            self._ask_tasks.pop(address, None)
             self._note_candidate(address, candidate, asked_s)
-            if self._all_asked and not self._asking and not self._announced and not self._returns:
+            if self._all_asked and not self._ask_tasks and not self._has_announced and not self._returns:
                 self._announce()
 
     @property
     def _trusts_one_address(self) -> bool:
         """True if only one address is known and none has answered, so that a refusal there must be this node's
         mistake."""
-        return not self._answered and len(self._application.addresses) == 1
+        return not self._has_answer and len(self._application.addresses) == 1
 
     def _on_answer(self, name: str, cluster_id: str, reply: CandidacyReply) -> None:
         self._cluster_id = cluster_id
@@ -322,7 +324,7 @@ class Waiting:
         try:
             self._learn(reply.ring)
         except PeerError as error:
-            self._say_once(name, f"sent an unusable ring: {error}")
+            self._log_once(name, f"sent an unusable ring: {error}")
             return
         if of_value(reply.ring).users and not self._application.settings.password:
             self._fail(
@@ -332,41 +334,41 @@ class Waiting:
             return
         self._returns = bool(reply.waits_for)
         if reply.waits_for:
-            self._say_once(name, f"cannot accept this node as member yet: {reply.waits_for}")
+            self._log_once(name, f"cannot accept this node as member yet: {reply.waits_for}")
             self.doing = f"waiting for {name} to accept it: {reply.waits_for}"
-        if not self._answered:
-            self._answered = True
+        if not self._has_answer:
+            self._has_answer = True
             self._wake.set()
-        self._look_for_ourselves(reply)
+        self._check_own_membership(reply)
 
     def _note_candidate(self, address: str, candidate: Candidacy | None, asked_s: float) -> None:
         """Record the result of a request to `address`: the `candidate` that answered, or None."""
         if self._founders is None:
             if candidate is not None:
-                self._say_once(address, "is not a member of a cluster yet; retrying")
+                self._log_once(address, "is not a member of a cluster yet; retrying")
             return
         if candidate is None:
             self._founders.on_silence(address)
             return
         fault = self._founders.on_answer(address, candidate, asked_s, asyncio.get_running_loop().time())
         if fault:
-            self._say_once(address, fault)
+            self._log_once(address, fault)
         elif not self._founders.missing:
-            if not self._all_there:
-                self._all_there = True
+            if not self._all_present:
+                self._all_present = True
                 self._wake.set()  # Start the next round now, because founding needs a second answer from every node.
-            agreed = self._founders.agreed()
-            if agreed and not self._answered and not self._over:
-                self._found(agreed)
+            agreed = self._founders.founding_members()
+            if agreed and not self._has_answer and not self._finished:
+                self._found_cluster(agreed)
 
-    def _found(self, founders: list[Candidacy]) -> None:
+    def _found_cluster(self, founders: list[Candidacy]) -> None:
         members = [as_member(found, number) for number, found in enumerate(founders, 1)]
         cluster = found_cluster(new_id(), members, self._application.settings)
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
-        self._become(members[0], cluster, newborn=True)
+        self._become_member(members[0], cluster, newborn=True)
 
     def _report_founders(self) -> None:
-        if self._answered or self._over:
+        if self._has_answer or self._finished:
             return
         if self._other_secret:
             self._report(
@@ -390,7 +392,7 @@ class Waiting:
         self._members = of_value(value).ring.members
         self._newest = value
 
-    def _look_for_ourselves(self, reply: CandidacyReply) -> None:
+    def _check_own_membership(self, reply: CandidacyReply) -> None:
         """Check whether `reply` makes this node a member. Only a ring that is sent to a member includes the secrets."""
         assert self._newest is not None
         if reply.ring.position < self._newest.position:
@@ -398,22 +400,22 @@ class Waiting:
         application, ring = self._application, of_value(reply.ring)
         ids = (application.candidacy.id, reply.returns_as)
         member = next((member for member in ring.ring.members if member.id in ids), None)
-        if member is None or not ring.secrets or self._over:
+        if member is None or not ring.secrets or self._finished:
             return
         returns = member.id == reply.returns_as
         what = "; its disk is empty, and the others fill it" if returns else ""
         settings = application.settings
         cluster = joined_cluster(settings.password, settings.engine or "rocksdb", reply.ring, reply.grace_s)
         log.info("this node is member %d of cluster %s%s", member.number, cluster.cluster_id, what)
-        self._become(member, cluster, newborn=not returns)
+        self._become_member(member, cluster, newborn=not returns)
 
-    def _become(self, member: Member, cluster: ClusterFile, newborn: bool) -> None:
+    def _become_member(self, member: Member, cluster: ClusterFile, newborn: bool) -> None:
         identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
-        self._joined = Became(identity, cluster, newborn)
+        self._membership = NewMembership(identity, cluster, newborn)
         self._end()
 
     def _announce(self) -> None:
-        self._announced = True
+        self._has_announced = True
         candidacy = self._application.candidacy
         up = [member for member in self._members if member.peer_address not in self._silent]
         first = min(up or self._members, key=lambda member: member.number)
@@ -439,11 +441,11 @@ class Waiting:
         self._end()
 
     def _end(self) -> None:
-        self._over = True
+        self._finished = True
         self._wake.set()
 
-    def _say_once(self, who: str, what: str) -> None:
+    def _log_once(self, who: str, what: str) -> None:
         """Log a problem with the peer `who` only once. The number of remembered problems is bounded."""
-        if (who, what) not in self._said and len(self._said) < CANDIDACY_MEMBERS_MAX:
-            self._said.add((who, what))
+        if (who, what) not in self._logged_problems and len(self._logged_problems) < CANDIDACY_MEMBERS_MAX:
+            self._logged_problems.add((who, what))
             log.warning("%s %s", who, what)

@@ -41,32 +41,32 @@ class RingCopy:
     number: int
     shared: str = ""
     """The path of the cluster file of `quorate up`, if any, which must also get the newest secrets."""
-    _wanted: ClusterFile | None = None
-    _writing: asyncio.Task[None] | None = None
+    _file_to_write: ClusterFile | None = None
+    _write_task: asyncio.Task[None] | None = None
 
     def on_ring(self, ring: RingValue) -> None:
         if all(member.number != self.number for member in of_value(ring).ring.members):
             # The node has left the ring. Keep the old file, so that it can restart until it has handed over its data.
             return
-        self._wanted = self.kept.renewed(ring)
-        if self._writing is None:
-            self._writing = asyncio.get_running_loop().create_task(self._write())
+        self._file_to_write = self.kept.with_ring(ring)
+        if self._write_task is None:
+            self._write_task = asyncio.get_running_loop().create_task(self._write())
 
     async def written(self) -> None:
         """Return when the file has the newest ring, or could not be written."""
-        if self._writing is not None:
-            await self._writing
+        if self._write_task is not None:
+            await self._write_task
 
     async def _write(self) -> None:
-        while (wanted := self._wanted) is not None:
-            self._wanted = None
+        while (wanted := self._file_to_write) is not None:
+            self._file_to_write = None
             if wanted != self.kept:
                 try:
                     await asyncio.to_thread(self._replace, wanted)
                     self.kept = wanted
                 except StartupError as error:
                     log.warning("%s; the node's own store has the ring", error)
-        self._writing = None
+        self._write_task = None
 
     def _replace(self, wanted: ClusterFile) -> None:
         if self.directory.identity_path.exists():
@@ -93,13 +93,13 @@ class SecretsInUse:
     """The secret in the node's configuration, or empty."""
     data: str
     use: Callable[[Credentials], None]
-    _known: list[ClusterSecret] = field(default_factory=list)
+    _known_secrets: list[ClusterSecret] = field(default_factory=list)
 
     def on_ring(self, ring: RingValue) -> None:
         secrets = of_value(ring).secrets
-        if secrets == self._known:
+        if secrets == self._known_secrets:
             return
-        before, self._known = self._known, secrets
+        before, self._known_secrets = self._known_secrets, secrets
         self.use(credentials_of(secrets))
         if before and len(secrets) > 1:
             log.info("the cluster is changing its secret: this node accepts the old one and the new one")

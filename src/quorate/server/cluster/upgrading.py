@@ -32,7 +32,7 @@ from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, FIRST_LEVEL, UPGRADE_ADVICE
 from quorate.compat.rings import misread_buckets
-from quorate.metadata.plans.losses import listed
+from quorate.metadata.plans.losses import format_bucket_names
 from quorate.metadata.secrets import KEY_BYTES, id_of_key
 from quorate.net.address import split_address
 from quorate.net.framing import frame_header
@@ -113,7 +113,7 @@ def _upgrade_candidate(directory: DataDirectory) -> None:
     candidate = directory.candidate()
     if candidate is not None and not candidate.key:
         key = secrets.token_hex(KEY_BYTES)
-        directory.stand(Candidate(id_of_key(public_key(key)), candidate.name, key))
+        directory.save_candidate(Candidate(id_of_key(public_key(key)), candidate.name, key))
 
 
 def _has_lower_level(path: Path) -> bool:
@@ -143,8 +143,8 @@ def _refuse_unsafe_plan(path: Path) -> None:
         return
     if buckets := misread_buckets(stored.decided_ring()):
         raise StartupError(
-            f"the cluster was stopped during a change of its regions, and this version would read {listed(buckets)} "
-            "in other regions than those that have the writes. Start all nodes with the release that they ran. When "
+            f"the cluster was stopped during a change of its regions, and this version would read "
+            f"{format_bucket_names(buckets)} from the wrong regions. Start all nodes with their previous release. When "
             f"`quorate transfers` shows no change, upgrade again. {path.parent} is unchanged"
         )
 

@@ -31,10 +31,10 @@ class _NoStore:
     """A placeholder for the node that the HTTP server needs, while there is no node yet."""
 
     def __init__(self, doing: Callable[[], str]) -> None:
-        self._doing = doing
+        self._activity = doing
 
     def lacking(self) -> str:
-        return f"this node is {self._doing()}"
+        return f"this node is {self._activity()}"
 
     def count(self, event: str) -> None:
         """Ignore the event, because a waiting node has no metrics."""

@@ -46,7 +46,7 @@ RETIRED_NAME = "retired.json"
 LOCK_WAIT_MS = 2_000
 _LOCK_RETRY_MS = 20
 WORKERS_FILE = "workers.json"
-OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+GROUP_AND_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 log = logging.getLogger("quorate.server")
 _DOCUMENTS = ("identity.json", "cluster.json", "candidate.json", "retired.json", "workers.json")
 
@@ -96,7 +96,7 @@ def erase_node(path: Path) -> None:
     shutil.rmtree(path, ignore_errors=True)
 
 
-_MADE = b"made this directory\n"
+_CREATED_MARK = b"made this directory\n"
 """Written into the lock file of a directory that a node created, so that a failed first start can be repeated."""
 
 
@@ -133,12 +133,12 @@ class DataDirectory:
             _acquire(lock, path, lock_wait_ms)
             if made:
                 # Record this before `prepare`, so that it holds even if `prepare` refuses the start.
-                os.pwrite(lock, b"\n" + _MADE, 0)
-            made = made or _MADE in os.pread(lock, 64, 0)
+                os.pwrite(lock, b"\n" + _CREATED_MARK, 0)
+            made = made or _CREATED_MARK in os.pread(lock, 64, 0)
             if prepare is not None:
                 prepare(cls(path, -1, made))
             os.ftruncate(lock, 0)
-            os.pwrite(lock, b"%d\n%b" % (os.getpid(), _MADE if made else b""), 0)
+            os.pwrite(lock, b"%d\n%b" % (os.getpid(), _CREATED_MARK if made else b""), 0)
             sync_file(lock)
             sync_directory(path)
             close_to_others(path)
@@ -151,7 +151,7 @@ class DataDirectory:
         return cls(path, lock, made)
 
     @classmethod
-    def look(cls, path: Path) -> tuple[DataDirectory, str]:
+    def open_read_only(cls, path: Path) -> tuple[DataDirectory, str]:
         """Open the directory for reading, without locking or creating it. Also return the process that uses it, or "".
 
         Raises `StartupError` if it cannot be read.
@@ -167,7 +167,7 @@ class DataDirectory:
             holder = ""
         except BlockingIOError:
             holder = _holder(lock)
-        directory = cls(path, -1, made=_MADE in os.pread(lock, 64, 0))
+        directory = cls(path, -1, made=_CREATED_MARK in os.pread(lock, 64, 0))
         os.close(lock)
         return directory, holder
 
@@ -207,7 +207,7 @@ class DataDirectory:
         damaged."""
         return read_as(self.candidate_path, Candidate, "the waiting node's id", "give an empty --data directory")
 
-    def stand(self, candidate: Candidate) -> None:
+    def save_candidate(self, candidate: Candidate) -> None:
         """Store the waiting candidate. Raises `StartupError` if the write fails."""
         assert self.identity() is None, "a member is no candidate"
         self._write(self.candidate_path, candidate)
@@ -297,7 +297,7 @@ def write_host_file(path: Path, name: str, workers: int) -> None:
 
 def keep_private() -> None:
     """Set the process's umask, so that all new files and directories are accessible to this user only."""
-    os.umask(OTHERS)
+    os.umask(GROUP_AND_OTHER_BITS)
 
 
 def close_to_others(directory: Path) -> None:
@@ -324,8 +324,8 @@ def _close(path: Path) -> bool:
         status = path.lstat()
         mode = stat.S_IMODE(status.st_mode)
         # Leave sticky directories such as /tmp alone, because they are meant to be shared.
-        if mode & OTHERS and not mode & stat.S_ISVTX and not stat.S_ISLNK(status.st_mode):
-            path.chmod(mode & ~OTHERS)
+        if mode & GROUP_AND_OTHER_BITS and not mode & stat.S_ISVTX and not stat.S_ISLNK(status.st_mode):
+            path.chmod(mode & ~GROUP_AND_OTHER_BITS)
             return True
     return False
 

@@ -55,11 +55,11 @@ class StoreHealing:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._kept = path / DAMAGED_NAME
+        self._damaged_path = path / DAMAGED_NAME
         self._rebuilds_s: list[float] = []
         self._obstacle = ""
         """The reason why the store cannot be rebuilt, or empty."""
-        self.alone = False
+        self.is_only_member = False
         """True if the cluster has no other member."""
         self.found = ""
         """A description of the damage because of which the node is stopping, or empty."""
@@ -137,7 +137,7 @@ class StoreHealing:
                     stopping.set()
                     return None
             else:
-                damage.notice = await self._look_at_kept(node, bootstrapping)
+                damage.notice = await self._clean_damaged_files(node, bootstrapping)
             before = found
             return CHECK_INTERVAL_MS
 
@@ -160,17 +160,17 @@ class StoreHealing:
             return f"the store is damaged ({found}), and cannot be rebuilt: {self._obstacle}. Fix that and restart"
         return f"the store is damaged ({found}). The node restarts to rebuild it"
 
-    async def _look_at_kept(self, node: Node, bootstrapping: bool) -> str:
+    async def _clean_damaged_files(self, node: Node, bootstrapping: bool) -> str:
         """Remove the kept damaged files once they are no longer needed. Return the notice for `quorate status`."""
-        if await in_thread(self._kept.exists):
+        if await in_thread(self._damaged_path.exists):
             if node.bootstrap.partitions or not node.serves:
                 return "the store was damaged and has been rebuilt. The node is being filled from the other replicas"
             if not bootstrapping or node.bootstrap.without_source or not _all_are_replicated(node):
                 return (
                     "the store was damaged and has been rebuilt, but keys without another intact replica may be lost. "
-                    f"Restore them with `quorate restore --merge`, then delete {self._kept}"
+                    f"Restore them with `quorate restore --merge`, then delete {self._damaged_path}"
                 )
-            await in_thread(partial(shutil.rmtree, self._kept, ignore_errors=True))
+            await in_thread(partial(shutil.rmtree, self._damaged_path, ignore_errors=True))
             log.info("the store has healed, and its damaged files were removed")
         node.storage.records.damage.lost_ranges = []
         return ""
@@ -182,7 +182,7 @@ class StoreHealing:
     def _check_ledger(self, snapshot: Snapshot) -> None:
         """Refuse to rebuild a single node's store if its ring is unreadable. No other member has its buckets and
         users."""
-        if self.alone:
+        if self.is_only_member:
             with suppress(StorageError):
                 if snapshot.get(Space.META, LEDGER_KEY) is not None:
                     return

@@ -26,7 +26,7 @@ from quorate.net.address import split_address
 from quorate.server.addresses import is_loopback
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.json_files import failing_as
-from quorate.server.settings.reloading import Reloading
+from quorate.server.settings.reloading import ConfigurationReloader
 
 EXPIRES_SOON_S: Final = 7 * 86_400
 """The node warns about a certificate that expires within this time."""
@@ -147,7 +147,7 @@ class ClientTls:
         self._warned_s = 0.0
 
     @classmethod
-    def configured(cls, configuration: NodeConfiguration) -> ClientTls | None:
+    def from_configuration(cls, configuration: NodeConfiguration) -> ClientTls | None:
         """Return the TLS settings for clients, or None if no certificate is configured. Raises `StartupError`."""
         return cls(configuration) if configuration.tls_certificate else None
 
@@ -166,7 +166,7 @@ class ClientTls:
             )
         return fault
 
-    def obey(self, reloading: Reloading, resp: RespServer, http: HttpServer) -> None:
+    def obey(self, reloading: ConfigurationReloader, resp: RespServer, http: HttpServer) -> None:
         """Register with `reloading`, so that changes of the TLS settings reach both servers."""
 
         def apply(configuration: NodeConfiguration) -> None:

@@ -35,7 +35,7 @@ POPS_DRAIN_MS: Final = 20_000
 """How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
 _RECORDING_S: Final = 0.5
 """How long a stopping node serves after its last pop, so that workers can record their jobs."""
-_LOOK_AGAIN_S: Final = 0.02
+_POLL_INTERVAL_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
 
@@ -122,7 +122,7 @@ async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
     while now_s() < until_s:
         if hand_over() and not server.pops_in_flight:
             break
-        await asyncio.sleep(_LOOK_AGAIN_S)
+        await asyncio.sleep(_POLL_INTERVAL_S)
     if server.connections:
         await asyncio.sleep(_RECORDING_S)
 
@@ -150,7 +150,7 @@ async def drain(server: RespServer | HttpServer) -> None:
     until_s = now_s() + DRAIN_MS / 1000
     while waiting() and now_s() < until_s:
         with suppress(TimeoutError):
-            await asyncio.wait_for(empty.wait(), _LOOK_AGAIN_S)
+            await asyncio.wait_for(empty.wait(), _POLL_INTERVAL_S)
     if left := waiting():
         log.warning("%d %s did not take their replies in time", left, what)
     elif clients:
@@ -171,4 +171,4 @@ async def _finish_pops(server: RespServer, most_ms: int) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(most_ms / 1000):
             while server.pops_in_flight:  # noqa: ASYNC110 - no event marks their end
-                await asyncio.sleep(_LOOK_AGAIN_S)
+                await asyncio.sleep(_POLL_INTERVAL_S)

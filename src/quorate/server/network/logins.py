@@ -34,11 +34,11 @@ class PasswordThread:
     def run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
         """Run `work` in the thread, and then call `done` with its result on the event loop."""
         if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name="passwords", daemon=True)
+            self._thread = threading.Thread(target=self._run_worker, name="passwords", daemon=True)
             self._thread.start()
         self._waiting.put((work, done))
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         lower_thread_priority(NICENESS)
         while True:
             work, done = self._waiting.get()

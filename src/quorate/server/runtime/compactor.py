@@ -166,7 +166,7 @@ def limit_writes(node: Node, backlog: float) -> None:
     if backlog >= READ_ONLY_AT:
         if node.read_only_mode.enter(Cause.DISK_BEHIND, _REASON):
             log.warning("not accepting writes for now: %s", _REASON)
-    elif backlog < SLOW_DOWN_AT and node.read_only_mode.lift(Cause.DISK_BEHIND):
+    elif backlog < SLOW_DOWN_AT and node.read_only_mode.remove_cause(Cause.DISK_BEHIND):
         log.info("the disk has caught up; accepting writes")
 
 

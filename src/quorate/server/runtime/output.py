@@ -38,7 +38,7 @@ class LineWriter:
     """Writes whole lines to a file descriptor; never waits for a pipe, a socket or a terminal."""
 
     def __init__(self, descriptor: int) -> None:
-        self._rest = b""
+        self._unwritten = b""
         self.dropped = 0
         self._send: Callable[[bytes], int] = partial(os.write, descriptor)
         with suppress(OSError):  # Ignore a descriptor that is already closed.
@@ -66,24 +66,24 @@ class LineWriter:
 
     def write(self, line: bytes) -> None:
         """Write `line` and a newline. If the output is blocked, drop the whole line."""
-        if self._rest and not self._drain():
+        if self._unwritten and not self._drain():
             self.dropped += 1
             return
         if self.dropped:
-            self._rest = b"(%d lines were dropped because nobody read them)\n" % self.dropped
+            self._unwritten = b"(%d lines were dropped because nobody read them)\n" % self.dropped
             self.dropped = 0
-        self._rest += line + b"\n"
+        self._unwritten += line + b"\n"
         self._drain()
 
     def _drain(self) -> bool:
         """Write the unsent rest of the previous line, and return True if all of it is now written."""
-        while self._rest:
+        while self._unwritten:
             try:
-                self._rest = self._rest[self._send(self._rest) :]
+                self._unwritten = self._unwritten[self._send(self._unwritten) :]
             except BlockingIOError:
                 return False
             except OSError:  # The reader is gone. The node continues without output.
-                self._rest = b""
+                self._unwritten = b""
         return True
 
 

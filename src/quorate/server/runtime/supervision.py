@@ -48,7 +48,7 @@ class Supervision:
     scheduler: Scheduler
     cut_off: Callable[[bool], None]
     cut_from: Callable[[Sequence[int]], None] = lambda members: None
-    _asked: int = 0
+    _last_request_id: int = 0
     _waiting: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
     def nodes(self, reply: Reply) -> None:
@@ -84,11 +84,11 @@ class Supervision:
         if len(self._waiting) >= QUESTIONS_MAX:
             reply(LocalRefusal("unavailable", "too many such requests are waiting; try again"))
             return
-        self._asked += 1
-        number = self._asked
-        self._waiting[number] = (reply, self.scheduler.call_later(TIMEOUT_MS, lambda: self._give_up(number)))
+        self._last_request_id += 1
+        number = self._last_request_id
+        self._waiting[number] = (reply, self.scheduler.call_later(TIMEOUT_MS, lambda: self._on_timeout(number)))
         self.emit("control", id=number, **fields)
 
-    def _give_up(self, number: int) -> None:
+    def _on_timeout(self, number: int) -> None:
         reply, _ = self._waiting.pop(number)
         reply(LocalRefusal("unavailable", "`quorate up` did not answer in time; see its output"))

@@ -42,16 +42,18 @@ def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConf
             raise
         return configuration
     host, port = parse_address(entry, "peers")
-    return replace(_listening(configuration, _listen_host(host), port, host), peer_advertise=entry)
+    return replace(_with_default_listen(configuration, _listen_host(host), port, host), peer_advertise=entry)
 
 
 def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
-    hosts = [address for peer in configuration.join for address in _resolved(parse_address(peer, "join")[0])]
+    hosts = [address for peer in configuration.join for address in _resolve_host(parse_address(peer, "join")[0])]
     own = next(filter(None, map(_source, hosts)), "")
-    return configuration if not own or is_loopback(own) else _listening(configuration, own, PEER_PORT, own)
+    return configuration if not own or is_loopback(own) else _with_default_listen(configuration, own, PEER_PORT, own)
 
 
-def _listening(configuration: NodeConfiguration, interface: str, peer_port: int, host: str) -> NodeConfiguration:
+def _with_default_listen(
+    configuration: NodeConfiguration, interface: str, peer_port: int, host: str
+) -> NodeConfiguration:
     """Return `configuration` listening on `interface` by default. On all interfaces, it advertises `host`."""
     listen = {
         "peer": configuration.peer_listen or join_address(interface, peer_port),
@@ -94,21 +96,21 @@ def own_entry(configuration: NodeConfiguration) -> str:
 
 def _is_here(entry: str, peer_listen: str) -> bool:
     host, port = parse_address(entry, "peers")
-    addresses = _resolved(host)
+    addresses = _resolve_host(host)
     if peer_listen:
         listen_host, listen_port = parse_address(peer_listen, "peer_listen")
         if listen_port != port:
             return False
         if not is_wildcard(listen_host):
-            return listen_host == host or any(address in _resolved(listen_host) for address in addresses)
+            return listen_host == host or any(address in _resolve_host(listen_host) for address in addresses)
     return is_this_machine(host) or host.partition(".")[0] == socket.gethostname().partition(".")[0]
 
 
 def is_this_machine(host: str) -> bool:
-    return any(map(_is_own, _resolved(host)))
+    return any(map(_is_own, _resolve_host(host)))
 
 
-def _resolved(host: str) -> list[str]:
+def _resolve_host(host: str) -> list[str]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
@@ -139,6 +141,6 @@ def _listen_host(host: str) -> str:
     except ValueError:
         if host == "localhost":
             return host
-        addresses = _resolved(host)
+        addresses = _resolve_host(host)
         return "::" if addresses and all(":" in address for address in addresses) else "0.0.0.0"
     return host if _is_own(host) else "::" if ":" in host else "0.0.0.0"

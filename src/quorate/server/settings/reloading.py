@@ -45,7 +45,7 @@ LABELS: Final = ("host", "region", "weight", "zone")
 log = logging.getLogger("quorate.server")
 
 
-class Reloading:
+class ConfigurationReloader:
     """The current configuration of a running node.
 
     `load` reads the file again, applies the command line, and raises `StartupError`; None if there is no file.
@@ -59,7 +59,7 @@ class Reloading:
         self._load = load
         self._running = configuration
         """The settings in effect."""
-        self._wanted = configuration
+        self._file_settings = configuration
         """The settings in the file."""
         self.apply: list[Callable[[NodeConfiguration], None]] = []
         """Callbacks that receive the new configuration after each change."""
@@ -79,7 +79,7 @@ class Reloading:
         except StartupError as error:
             log.error("the configuration was not changed: %s", error)
             return
-        self._wanted, before = wanted, self._running
+        self._file_settings, before = wanted, self._running
         changed = [name for name in before.__struct_fields__ if getattr(before, name) != getattr(wanted, name)]
         applied = [name for name in changed if name in APPLIED]
         waiting = [name for name in changed if name not in APPLIED and name not in LABELS]
@@ -123,13 +123,13 @@ class Reloading:
 
     def check_labels(self) -> None:
         """Log the command to run if this node's host, zone, weight or region differs from its configuration."""
-        member, region = self.member(), self._wanted.region
+        member, region = self.member(), self._file_settings.region
         if member is None:
             return
         if region and member.region and region != member.region:
             has = f"the configuration has region {region}, and the cluster has '{member.region}'"
             log.warning("%s: %s", has, FIXED_REGION)
-        for text, command in label_changes(self._wanted, member):
+        for text, command in label_changes(self._file_settings, member):
             log.warning("the configuration has %s. To apply this, run `%s`", text, command)
 
 

@@ -47,7 +47,7 @@ def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
             return tuple(edits)
         end, end_after = len(before), len(after)
         if len(edits) < EDITS_MAX - 1:
-            end, end_after = _alike_again(before, after, at, at_after)
+            end, end_after = _next_equal_offsets(before, after, at, at_after)
         inserted_bytes += end_after - at_after + 32
         if 2 * inserted_bytes > whole_bytes:
             return ()
@@ -80,7 +80,7 @@ def _equal_run(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64,
     return count
 
 
-def _alike_again(before: bytes, after: bytes, at: int, at_after: int) -> tuple[int, int]:
+def _next_equal_offsets(before: bytes, after: bytes, at: int, at_after: int) -> tuple[int, int]:
     """The offsets at which both records agree again after a difference, or their ends if the search finds none."""
     for skip in _SKIPS:
         begin = at + skip
@@ -94,7 +94,7 @@ def _alike_again(before: bytes, after: bytes, at: int, at_after: int) -> tuple[i
     return len(before), len(after)
 
 
-def edited(before: bytes, edits: tuple[Edit, ...]) -> bytes:
+def apply_edits(before: bytes, edits: tuple[Edit, ...]) -> bytes:
     """Apply `edits` to `before`. Raises `PeerError` if they are out of order."""
     pieces: list[bytes] = []
     at = 0

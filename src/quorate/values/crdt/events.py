@@ -44,10 +44,10 @@ from quorate.values.expiry.key_epochs import (
 )
 from quorate.values.expiry.late_extensions import (
     BOUNDARIES_MAX,
+    expired_strings_to_keep,
     first_gap,
+    limit_boundaries,
     require_room_for_elements,
-    spared_strings,
-    thinned,
     with_room,
 )
 from quorate.values.expiry.strings import with_bucket_expiry, with_own_expiry
@@ -106,10 +106,10 @@ class ElementEvent:
         such a put stays hidden."""
         self.cleared = False
         """True if the event has removed the key's whole value."""
-        self.may_spare = self.merges
+        self.may_keep_expired = self.merges
         """True if expired strings may stay in the record. False once the event has deleted or replaced the value."""
-        self.spared: list[Sibling] = []
-        """The expired strings to keep when the event patches or copies a string. Set by `spare_strings`."""
+        self.kept_expired: list[Sibling] = []
+        """The expired strings to keep when the event patches or copies a string. Set by `keep_expired_strings`."""
         self.keeps_from = 0
         """Set by `result`: expired values stay in the record if they were written at or after this HLC time."""
         self.gap = (0, 0)
@@ -167,12 +167,14 @@ class ElementEvent:
         read = strings + [one for one in self._record.siblings if one.kind == TOMBSTONE]
         self.taken += unfinished_puts(read, self.now_ms, self.rules.last_write_wins)
 
-    def spare_strings(self, new_bytes: int) -> None:
-        """Set `spared` to the expired strings to keep beside a new string of size `new_bytes`. Raises `CallerError` if
-        the record has no room for those that must be kept."""
+    def keep_expired_strings(self, new_bytes: int) -> None:
+        """Set `kept_expired` to the expired strings to keep beside a new string of size `new_bytes`. Raises
+        `CallerError` if the record has no room for those that must be kept."""
         record, now_ms, rules = self._record, self.now_ms, self.rules
-        expired = spared_strings(record, now_ms, rules) if self.may_spare else []
-        self.spared = [one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor]
+        expired = expired_strings_to_keep(record, now_ms, rules) if self.may_keep_expired else []
+        self.kept_expired = [
+            one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor
+        ]
 
     def require_room(self) -> None:
         """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
@@ -255,7 +257,8 @@ class ElementEvent:
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
         """The siblings after the event has written `string`, which replaces all others. If `string` is not `BLIND`
-        (after a patch, for example), `spared` stays too: expired strings whose TTL another node may have extended."""
+        (after a patch, for example), `kept_expired` stays too: expired strings whose TTL another node may have
+        extended."""
         kept = self.kept if self.merges else NOTHING_KEPT
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_expiry else kept
         blind = bool(string.kind & BLIND)
@@ -263,7 +266,7 @@ class ElementEvent:
         new = self._new_sibling(string.value, string.content_type, kind, self.expiry_ms)
         siblings = [new.with_origin(kept.origin, kept.stamp or ()) if kept.origin else new]
         if not blind:
-            siblings += self.spared
+            siblings += self.kept_expired
         return sorted(siblings, key=lambda one: one.dot)
 
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
@@ -324,9 +327,9 @@ class ElementEvent:
 
     def _interval_of(self, time: int) -> int:
         """The number of the time slot that contains the HLC `time`. A key keeps at most one boundary per slot."""
-        return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self.rules.under_way_ms
+        return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self.rules.in_flight_max_ms
 
-    def _has_piled_up(self) -> bool:
+    def _has_too_many_expired(self) -> bool:
         """True if the last epoch began and expired during a partition, and older ones exceed `PILED_UP_MAX`
         elements."""
         found = self.found
@@ -338,7 +341,7 @@ class ElementEvent:
         """The range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0). Epochs
         before it stay, because an unreachable replica may extend their TTL. Those after it stay, because a reachable
         one may."""
-        if not self._has_piled_up():
+        if not self._has_too_many_expired():
             return 0, 0
         end = self._last_old_boundary()
         return first_gap([*[element.time for element in self._boundaries(end)], end], self.rules)
@@ -351,13 +354,13 @@ class ElementEvent:
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
         held = self._boundaries(found.since if found.lives else previous)
         kept = [element for element in held if element.time > keeps_from and not begin < element.time <= end]
-        if found.lives or keeps_from >= previous or (self.rules.apart_since_ms and not self._has_piled_up()):
+        if found.lives or keeps_from >= previous or (self.rules.apart_since_ms and not self._has_too_many_expired()):
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
             # Use the event's second counter, because its own `LATEST` element has the first.
             kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
-        return thinned(kept)
+        return limit_boundaries(kept)
 
     def _expired(self, keeps_from: int) -> Elements:
         if not self.found.expired:

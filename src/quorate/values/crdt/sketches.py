@@ -63,19 +63,19 @@ class Sketch(NamedTuple):
         head = _HEAD.pack(self.run, self.lost_ms, self.logged_after, self.absorbed, self.thinned_bytes)
         return b"".join([self.registers, head, self.log])
 
-    def raised(self, registers: bytes, time: int) -> Sketch:
+    def with_registers(self, registers: bytes, time: int) -> Sketch:
         """This sketch after the event at the HLC `time` has added `registers`."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
             places = [found.start() for found in _NOT_EMPTY.finditer(registers)]
             log += _event(time, [(place, registers[place]) for place in places])
         if 2 * len(log) > 3 * max(thinned_bytes, REGISTERS):
-            log = _thinned(log)
+            log = _thin_log(log)
             thinned_bytes = len(log)
         registers = greatest_bytes([self.registers, registers])
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
 
-    def absorbing(self, older: Sequence[Element]) -> Sketch:
+    def merged_with(self, older: Sequence[Element]) -> Sketch:
         """This sketch merged with the `older` sketches of its actor."""
         begins = [
             sketch_in(element).absorbed or sketch_in(element).run if has_log(element) else element.counter
@@ -88,7 +88,7 @@ class Sketch(NamedTuple):
         writes have to shorten it."""
         return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
 
-    def shortened(self, time: int) -> Sketch:
+    def without_log_until(self, time: int) -> Sketch:
         """This sketch without the log entries up to the HLC `time`."""
         at, logged_after = 0, self.logged_after
         for event_time, _, end in _events(self.log):
@@ -103,7 +103,7 @@ class Sketch(NamedTuple):
         sketch."""
         if time < self.logged_after:
             return self
-        rest, registers = self.shortened(time), bytearray(REGISTERS)
+        rest, registers = self.without_log_until(time), bytearray(REGISTERS)
         for _, begin, end in _events(rest.log):
             for place, value in _ADDITION.iter_unpack(rest.log[begin:end]):
                 registers[place] = max(registers[place], value)
@@ -117,7 +117,7 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Ru
 
     `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
     """
-    kept_ms, lost_ms = rules.under_way_ms, rules.known_until_ms
+    kept_ms, lost_ms = rules.in_flight_max_ms, rules.known_until_ms
     registers, logged = added.value, list(filter(has_log, own))
     assert isinstance(registers, bytes)
     last = max(logged, key=_counter, default=None)
@@ -131,16 +131,16 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Ru
             return None
         others, sketch = own, Sketch(registers, added.counter, lost_ms, added.time)
     elif is_shared:
-        sketch = sketch.raised(registers, added.time)
+        sketch = sketch.with_registers(registers, added.time)
     elif sketch.is_overdue(now_ms, kept_ms):
-        sketch = sketch.shortened((now_ms - kept_ms) << LOGICAL_BITS).raised(registers, added.time)
+        sketch = sketch.without_log_until((now_ms - kept_ms) << LOGICAL_BITS).with_registers(registers, added.time)
     elif raises or (lost_ms and not includes([last], registers)):
-        sketch = sketch.raised(registers, added.time)
+        sketch = sketch.with_registers(registers, added.time)
     else:
         return None
     if others and not lost_ms and sketch.logged_after >> LOGICAL_BITS < now_ms - kept_ms:
         # Every reset that can still arrive has seen all of the older sketches, so they can merge into this one.
-        others, sketch = [], sketch.absorbing(others)
+        others, sketch = [], sketch.merged_with(others)
     return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 
 
@@ -185,7 +185,7 @@ def _events(log: bytes) -> Iterator[tuple[int, int, int]]:
         yield time, begin, at
 
 
-def _thinned(log: bytes) -> bytes:
+def _thin_log(log: bytes) -> bytes:
     highest = bytearray(REGISTERS)
     events = []
     for time, begin, end in reversed(list(_events(log))):

@@ -173,7 +173,9 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
                 result.append(element)
             elif observed.counter < element.counter:
                 result.append(
-                    Element(name, element.actor, element.counter, element.time, _rest(element, amount, observed))
+                    Element(
+                        name, element.actor, element.counter, element.time, _remaining_sum(element, amount, observed)
+                    )
                 )
     result += elements[at:]
     return tuple(result)
@@ -189,7 +191,7 @@ def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elem
     return tuple(left)
 
 
-def _rest(element: Element, amount: int | float, observed: ObservedReset) -> Sum | bytes:
+def _remaining_sum(element: Element, amount: int | float, observed: ObservedReset) -> Sum | bytes:
     if element.name == HYPERLOGLOG:
         return sketch_in(element).after_reset(observed.time).encoded()
     value, rest = element.value, rest_of(amount, observed.amount)
@@ -220,17 +222,17 @@ def resets_after(
     for element in before:
         observed = element.value
         if isinstance(observed, ObservedReset):
-            _keep(kept, element, observed, values, dot[0])
+            _keep_latest_reset(kept, element, observed, values, dot[0])
             if not observed.reset and observed.time < since and _last_time(observed, values) >= since:
                 # This checkpoint has taken effect, so store it as a reset. Otherwise the next checkpoint would replace
                 # it, and the expired increments would count again.
                 new.append(replace(observed, reset=True))
     for one in new:
-        _keep(kept, Element(_name_of(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0])
+        _keep_latest_reset(kept, Element(_name_of(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0])
     elements = list(kept.values())
     if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(elements) > OLD_RESETS_MAX:
-        elements = _without(
-            elements, _spare(elements, values, time - (RESETS_KEPT_MS << LOGICAL_BITS))[:-OLD_RESETS_MAX]
+        elements = _without_resets(
+            elements, _unneeded_resets(elements, values, time - (RESETS_KEPT_MS << LOGICAL_BITS))[:-OLD_RESETS_MAX]
         )
     if not _fit(elements):
         elements = _with_room(kept, elements, values, time, in_touch_ms)
@@ -390,7 +392,7 @@ def _name_of(observed: ObservedReset, reset: bool) -> bytes:
     return OBSERVED_RESET + _RESET_NAME.pack(observed.actor, observed.run, xxh3_64_intdigest(observed.name), reset)
 
 
-def _keep(
+def _keep_latest_reset(
     kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
 ) -> None:
     if observed.actor == writer and is_gone(observed, values):
@@ -426,14 +428,14 @@ def _fit(resets: list[Element]) -> bool:
     return sum(map(_size_of, resets)) <= ELEMENTS_BYTES_MAX
 
 
-def _spare(resets: list[Element], values: Elements, before: int) -> list[Element]:
+def _unneeded_resets(resets: list[Element], values: Elements, before: int) -> list[Element]:
     """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
     old = [element for element in resets if element.time < before]
     spare = [element for element in old if isinstance(element.value, ObservedReset) and is_gone(element.value, values)]
     return sorted(spare, key=_age_order)
 
 
-def _without(resets: list[Element], dropped: list[Element]) -> list[Element]:
+def _without_resets(resets: list[Element], dropped: list[Element]) -> list[Element]:
     names = {element.name for element in dropped}
     return [element for element in resets if element.name not in names] if names else resets
 
@@ -454,7 +456,7 @@ def _with_room(
     resets = [element for element in resets if not _is_superseded(element, by_name)]
     excess_bytes = sum(map(_size_of, resets)) - ELEMENTS_BYTES_MAX
     dropped: list[Element] = []
-    spare = [] if in_touch_ms is None else _spare(resets, values, time - (DELIVERY_MS << LOGICAL_BITS))
+    spare = [] if in_touch_ms is None else _unneeded_resets(resets, values, time - (DELIVERY_MS << LOGICAL_BITS))
     if in_touch_ms is not None and in_touch_ms < CATCH_UP_MS:
         spare = [element for element in spare if element.time >= time - (in_touch_ms << LOGICAL_BITS)]
     for element in spare:
@@ -462,4 +464,4 @@ def _with_room(
             break
         excess_bytes -= _size_of(element)
         dropped.append(element)
-    return _without(resets, dropped)
+    return _without_resets(resets, dropped)

@@ -52,7 +52,7 @@ def versions_removed(
             yield from _moved_member(event, change.name, seen.decode(change.value))
 
 
-class Takings:
+class TakeTracker:
     """Tracks what the requests of one event take from `record`. Create it before they are applied."""
 
     def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[VersionRange] | None) -> None:
@@ -64,7 +64,7 @@ class Takings:
         self._strings = list(event.found.siblings)
         self._sums = elements_of(event.found.elements, COUNTER)
         self._shards = list(_versions_of(event, self._sums))
-        self._gone: set[bytes] = set()
+        self._removed_names: set[bytes] = set()
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
@@ -79,16 +79,18 @@ class Takings:
         if first.action in (EXCHANGE, PATCH):
             read = with_shown(Context(self._clock, marks=tuple(observed_resets_for(self._sums))), self._strings)
             versions = seen.of_string(read, self._strings)
-            return Take(() if was_cleared else self._shown(), versions), False
+            return Take(() if was_cleared else self._visible_versions(), versions), False
         found = versions_removed(self._event, changes, outcomes) if self._precomputed is None else self._precomputed
-        if first.action == REMOVE and (was_cleared or self._gone):
-            found = [replace(one, is_handed_out=not was_cleared and one.name not in self._gone) for one in found]
+        if first.action == REMOVE and (was_cleared or self._removed_names):
+            found = [
+                replace(one, is_handed_out=not was_cleared and one.name not in self._removed_names) for one in found
+            ]
         ranges = tuple(found)
         if self._precomputed is None:  # A write with `precomputed` has only one request.
-            self._gone.update([one.name for one in ranges])
+            self._removed_names.update([one.name for one in ranges])
         return Take(ranges), False
 
-    def _shown(self) -> tuple[VersionRange, ...]:
+    def _visible_versions(self) -> tuple[VersionRange, ...]:
         """The versions that make up the key's value: the latest string and, unless that is non-numeric, the counter."""
         latest = self._strings[-1:]
         is_text = bool(latest) and number_of(latest[0].value) is None

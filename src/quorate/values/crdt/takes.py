@@ -108,7 +108,7 @@ def share_of(
     left."""
     own = _by_name([one for one in take.ranges if one.is_handed_out])
     theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
-    left = {name: _without(ranges, theirs.get(name, [])) for name, ranges in own.items()}
+    left = {name: _subtract_ranges(ranges, theirs.get(name, [])) for name, ranges in own.items()}
     if changes[0].action == EXCHANGE:
         value, ranges = outcomes[0], left.get(COUNTER, [])
         if ranges == own.get(COUNTER, []):
@@ -124,7 +124,7 @@ def share_of(
     return share if any(share) else None, tuple([one for name in own if name not in lost for one in own[name]])
 
 
-def _without(ranges: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
+def _subtract_ranges(ranges: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
     for cut in cuts:
         ranges = [part for one in ranges for part in _cut(one, cut)]
     return ranges

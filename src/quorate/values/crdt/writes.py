@@ -84,7 +84,7 @@ _NO_INTEGER: Final = {
 _NO_FLOAT: Final = {read.COUNTER: "value is not a valid float", read.HASH: "hash value is not a float"}
 
 
-def _added(score: float, amount: float) -> float:
+def _add_scores(score: float, amount: float) -> float:
     """Add `amount` to a score. Raises `CallerError` if they are infinities that cancel each other."""
     new = score + amount
     if isnan(new):
@@ -128,7 +128,7 @@ class ElementWrite:
         For a collection that is stored in pages (`values.pages`), `record` holds only some members, and `beside` is the
         number and size of the others. `beside` is None if the key cannot be stored in pages.
         """
-        self._beside = beside or (0, 0)
+        self._other_sizes = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
         self._record = record if record is not None else Record({}, [])
         self.event = event = ElementEvent(self._record, actor, time, now_ms, rules or Rules())
@@ -146,17 +146,17 @@ class ElementWrite:
         self.precomputed: list[Outcome] | CallerError | None = None
         """The result of `apply`, if a very large write has computed it in advance
         (`values.collections.long_writes`)."""
-        self._shown: bytes | None = None
+        self._visible_type: bytes | None = None
         """The type that readers see, or None if it must be computed again."""
-        self._revealed: bytes | None = None
+        self._revealed_type: bytes | None = None
         self._growth = (0, 0)
         """Upper bounds on the number of elements and bytes that the current request adds."""
         self._room = (0, 0)
         """How many elements and bytes can still be added without measuring the collection again, which is slow."""
         if size_bytes >= 0:
             count = len(self._elements)
-            size_bytes += _ELEMENT_BYTES * count + self._beside[1]
-            self._room = (self._limits[0] - count - self._beside[0], self._limits[1] - size_bytes)
+            size_bytes += _ELEMENT_BYTES * count + self._other_sizes[1]
+            self._room = (self._limits[0] - count - self._other_sizes[0], self._limits[1] - size_bytes)
 
     @property
     def dot(self) -> tuple[Actor, int]:
@@ -177,15 +177,22 @@ class ElementWrite:
             self._refuse_other_type(read.COUNTER if changes[0].action == EXCHANGE else changes[0].name[:1])
         if changes[-1].action == KEEP_EXPIRY:
             return self._apply_keeping_expiry(changes[:-1])
-        before = (dict(self._written), self._elements, self._siblings, self.changed, event.cleared, event.may_spare)
+        before = (
+            dict(self._written),
+            self._elements,
+            self._siblings,
+            self.changed,
+            event.cleared,
+            event.may_keep_expired,
+        )
         expiry = (event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept)
         self._growth, self._reset_names = (0, 0), []
         try:
             outcomes = [self._apply(change) for change in changes]
             self._refuse_growth()
         except CallerError:
-            self._shown = None
-            self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_spare = before
+            self._visible_type = None
+            self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_keep_expired = before
             event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept = expiry
             raise
         event.reset_names.update(self._reset_names)
@@ -233,8 +240,8 @@ class ElementWrite:
 
     def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
         """Remove what the event `dot` wrote under `name`."""
-        self._written[name] = [element for element in self._at(name) if element.dot != dot]
-        self._shown = None
+        self._written[name] = [element for element in self._versions_of(name) if element.dot != dot]
+        self._visible_type = None
 
     def reveal(self, kind: bytes) -> bool:
         """Allow changes to elements of the type `kind`, although a concurrent write of another type hides them from
@@ -244,16 +251,16 @@ class ElementWrite:
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
         )
         if is_hidden:
-            self._revealed = kind
+            self._revealed_type = kind
         return is_hidden
 
     def _refuse_other_type(self, kind: bytes) -> None:
-        if not self._shown:
-            self._shown = read.shown_type(self._siblings, self._now())
-            if not self._shown:
+        if not self._visible_type:
+            self._visible_type = read.shown_type(self._siblings, self._now())
+            if not self._visible_type:
                 self.event.begin_key_epoch()
-        if self._shown and kind not in (self._shown, read.EXPIRY) and kind != self._revealed:
-            raise WrongType(read.wrong_type(self._shown, kind))
+        if self._visible_type and kind not in (self._visible_type, read.EXPIRY) and kind != self._revealed_type:
+            raise WrongType(read.wrong_type(self._visible_type, kind))
 
     def _now(self) -> Elements:
         """All elements, including the changes so far."""
@@ -272,21 +279,21 @@ class ElementWrite:
         elements += self._elements[at:]
         return tuple(elements)
 
-    def _at(self, name: bytes) -> list[Element]:
+    def _versions_of(self, name: bytes) -> list[Element]:
         found = self._written.get(name)
         return list(read.elements_of(self._elements, name)) if found is None else found
 
-    def _counted(self, elements: list[Element]) -> Elements:
+    def _without_reset_sums(self, elements: list[Element]) -> Elements:
         """The versions of one element, without the increments that were reset."""
         return without_reset_increments(tuple(elements), self.event.resets)
 
     def _value(self, elements: list[Element]) -> ElementValue:
-        counted = self._counted(elements)
+        counted = self._without_reset_sums(elements)
         return read.value_of(counted) if counted else None
 
     def _strings(self) -> list[Sibling]:
         """The key's strings as readers see them, with any increments added."""
-        return read.with_counter(self._siblings, self._counted(self._at(read.COUNTER)))
+        return read.with_counter(self._siblings, self._without_reset_sums(self._versions_of(read.COUNTER)))
 
     def _reset(self, name: bytes, elements: list[Element]) -> None:
         """Replace all versions of the element `name` with `elements`."""
@@ -294,7 +301,7 @@ class ElementWrite:
         self._reset_names.append(name)
         self.changed = True
         if not elements:
-            self._shown = None
+            self._visible_type = None
 
     def _apply(self, change: Change) -> Outcome:
         name, action = change.name, change.action
@@ -305,11 +312,11 @@ class ElementWrite:
             return self._clear()
         if action == EXCHANGE:
             return self._exchange(change)
-        elements = self._at(name)
+        elements = self._versions_of(name)
         if change.conditions:
             if (time := continued_time(change)) >= 0:
                 return self._continue(time)
-            if not self._meets(change, elements):
+            if not self._meets_conditions(change, elements):
                 return None
         if name == read.EXPIRY and action == ASSIGN:
             return self._set_expiry(change.value)
@@ -377,7 +384,7 @@ class ElementWrite:
     def _remove(self, change: Change, elements: list[Element]) -> Outcome:
         score = self._value(elements) if change.value == b"" else None
         if change.value == b"" and self._has_expired(change.name):
-            self._take(change.name)
+            self._remove_live_value(change.name)
         else:
             self._reset(change.name, [])
         return read.score_of(score) if isinstance(score, float) else 1
@@ -388,16 +395,16 @@ class ElementWrite:
     def _has_expired(self, name: bytes) -> bool:
         return self._keeps_expired() and bool(read.elements_of(self.event.found.expired, name))
 
-    def _take(self, name: bytes) -> None:
+    def _remove_live_value(self, name: bytes) -> None:
         """Remove only the live value of `name`, which the command returns to its client. Expired values stay: no client
         has received them, and the other side of a partition may have extended their TTL."""
-        event, elements = self.event, self._at(name)
+        event, elements = self.event, self._versions_of(name)
         event.new_resets += observed_resets_for([element for element in elements if element.actor != self._actor])
         event.remove_copies(elements)
         if name == read.COUNTER:
             event.remove_strings([one.dot for one in self._siblings])
             self._siblings = []
-        self._written[name], self._shown, self.changed = [], None, True
+        self._written[name], self._visible_type, self.changed = [], None, True
 
     def _set_expiry(self, expiry_ms: ElementValue) -> int:
         assert isinstance(expiry_ms, int)
@@ -422,12 +429,12 @@ class ElementWrite:
 
     def _continue(self, time: int) -> Outcome:
         since = self.event.since
-        if not self._shown or since > time or is_replaced_after(self._record, time):
+        if not self._visible_type or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
         # Old records and those copied by a transaction have no creation time, so return None for "not checked".
         return CONTINUED if since else None
 
-    def _meets(self, change: Change, elements: list[Element]) -> bool:
+    def _meets_conditions(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
             self._refuse_unread(change, elements)
@@ -445,12 +452,12 @@ class ElementWrite:
         old = self._value(elements) or 0.0
         assert isinstance(old, float), "only scores are compared"
         given = read.score_in(change.value)
-        new = _added(old, given) if change.action == ADD else given
+        new = _add_scores(old, given) if change.action == ADD else given
         return new > old if conditions & IF_GREATER else new < old
 
     def _refuse_unread(self, change: Change, elements: list[Element]) -> None:
         read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
-        dots = [element.dot for element in self._counted(elements)]
+        dots = [element.dot for element in self._without_reset_sums(elements)]
         if change.name == read.COUNTER:
             dots += [one.dot for one in self._siblings]
         if not dots or not all(covers(read_clock, *dot) for dot in dots):
@@ -478,7 +485,7 @@ class ElementWrite:
         no increment can change it."""
         before = self._value(elements) or 0.0
         assert isinstance(before, float)
-        score = _added(before, amount)
+        score = _add_scores(before, amount)
         own = self._own_sum(elements)
         added = amount if own is None else amount + float(read.amount_in(own.value) or 0)
         if isinf(score) or isinf(added) or (not self.event.merges and own is None and self._assigned_now(elements)):
@@ -531,7 +538,7 @@ class ElementWrite:
         value: ElementValue
         if kind == read.COUNTER:
             text = self._siblings[-1].value if self._siblings else None
-            value = read.text_with(text, read.amounts_in(self._counted(elements))) if elements else text
+            value = read.text_with(text, read.amounts_in(self._without_reset_sums(elements))) if elements else text
         else:
             value = self._value(elements)
         assert value is None or isinstance(value, bytes)
@@ -546,7 +553,7 @@ class ElementWrite:
 
     def _raise(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
         assert isinstance(registers, bytes)
-        event, counted = self.event, self._counted(elements)
+        event, counted = self.event, self._without_reset_sums(elements)
         raises = not counted or not sketches.includes(counted, registers)
         own = [element for element in counted if element.actor == self._actor]
         if event.merges and len(registers) == REGISTERS:
@@ -570,8 +577,8 @@ class ElementWrite:
         self._written = {}
         self._elements = ()
         self._siblings = []
-        self._shown = None
-        self.event.cleared, self.event.may_spare, self.event.kept = True, False, NOTHING_KEPT
+        self._visible_type = None
+        self.event.cleared, self.event.may_keep_expired, self.event.kept = True, False, NOTHING_KEPT
         self.event.begin_key_epoch()
         # Store the delete even if all values have expired. Another node may have extended their TTL, which would bring
         # them back.
@@ -580,10 +587,10 @@ class ElementWrite:
 
     def _clear_for_edit(self, new_bytes: int) -> None:
         """Like `_clear`, but keep expired strings whose TTL another node may have extended. Raises `CallerError`."""
-        event, may_spare = self.event, self.event.may_spare
-        event.spare_strings(new_bytes)
+        event, may_spare = self.event, self.event.may_keep_expired
+        event.keep_expired_strings(new_bytes)
         self._clear()
-        event.may_spare = may_spare
+        event.may_keep_expired = may_spare
 
     def _exchange(self, change: Change) -> bytes | None:
         strings = self._strings()
@@ -594,8 +601,8 @@ class ElementWrite:
         assert isinstance(change.value, bytes)
         self.event.note_edit_of([])  # If the key was deleted, keep a late retry of that delete from undoing this write.
         spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
-        if spares and len(self._now()) == len(self._at(read.COUNTER)):
-            self._take(read.COUNTER)
+        if spares and len(self._now()) == len(self._versions_of(read.COUNTER)):
+            self._remove_live_value(read.COUNTER)
             self.event.forget_expiry()
         elif change.name:
             self._clear_for_edit(len(change.value))
@@ -613,7 +620,7 @@ class ElementWrite:
 
     def _clear_taken(self) -> None:
         """Remove the string or counter that GETDEL returns."""
-        event, sums = self.event, self._at(read.COUNTER)
+        event, sums = self.event, self._versions_of(read.COUNTER)
         if not event.merges or event.cleared or len(self._now()) > len(sums):
             self._clear()
         elif not self._siblings and not sums:
@@ -621,7 +628,7 @@ class ElementWrite:
         elif not event.found.expired and not event.expired_strings():
             self._clear()
         else:
-            self._take(read.COUNTER)
+            self._remove_live_value(read.COUNTER)
 
     def _remove_seen(self, name: bytes, elements: list[Element], context: Context) -> int:
         event, clock = self.event, context.clock
@@ -643,8 +650,8 @@ class ElementWrite:
                 event.resets[shard] = observed
         event.remove_strings([one.dot for one in strings])
         self._siblings = [one for one in self._siblings if one not in strings]
-        self._written[name] = kept if self._counted(kept) else []
-        self._shown = None
+        self._written[name] = kept if self._without_reset_sums(kept) else []
+        self._visible_type = None
         self.changed = True
         is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
         if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
@@ -720,7 +727,7 @@ class ElementWrite:
             size_bytes += sum([len(element.value) for element in elements if isinstance(element.value, bytes)])
         count, (count_max, bytes_max) = len(elements), self._limits
         if not self.event.cleared:
-            count, size_bytes = count + self._beside[0], size_bytes + self._beside[1]
+            count, size_bytes = count + self._other_sizes[0], size_bytes + self._other_sizes[1]
         self._room = (count_max - count, bytes_max - size_bytes)
         if min(self._room) < 0:
             raise CallerError(

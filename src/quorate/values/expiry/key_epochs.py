@@ -137,7 +137,7 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
     """The key's current epoch, with those of `siblings` and `values` that are live in it. `heads` are the record's
     `LATEST` and `EXPIRY` elements."""
     found = KeyEpoch(siblings, values)
-    only = None if siblings else _undisputed(heads)
+    only = None if siblings else _only_deciding_interval(heads)
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
         found.since, found.expiry_ms, found.own = only.since, expiry_ms, only.own or heads[0].name == EXPIRY
         return found
@@ -172,7 +172,7 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
     return found
 
 
-def _undisputed(heads: Elements) -> Expiry | None:
+def _only_deciding_interval(heads: Elements) -> Expiry | None:
     """Fast path: return the deciding interval if there is only one, or only an `EXPIRY` and a `LATEST` of the same
     epoch. None means that the caller must compare all intervals."""
     last = heads[-1].value if heads else None

@@ -24,7 +24,7 @@ from quorate.values.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KE
 
 BOUNDARIES_MAX: Final = 16
 """The most boundaries between recent key epochs. They are spread evenly over the time for which an extension can be in
-flight (`Rules.under_way_ms`)."""
+flight (`Rules.in_flight_max_ms`)."""
 ALL_BOUNDARIES_MAX: Final = 64
 """The most boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
@@ -42,7 +42,7 @@ unreachable."""
 
 
 def _periods(rules: Rules) -> Periods:
-    periods = [(loss.first_ms - rules.under_way_ms, loss.last_ms + _SKEW_MS) for loss in rules.losses()]
+    periods = [(loss.first_ms - rules.in_flight_max_ms, loss.last_ms + _SKEW_MS) for loss in rules.losses()]
     return [(0, rules.apart_since_ms), *periods]
 
 
@@ -76,7 +76,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
     return found
 
 
-def spared_strings(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
+def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
     """The expired strings that a write must keep as siblings, because another replica may have extended their TTL."""
     if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.elements):
         return []
@@ -123,7 +123,7 @@ def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
     return gap
 
 
-def thinned(boundaries: list[Element]) -> list[Element]:
+def limit_boundaries(boundaries: list[Element]) -> list[Element]:
     """Reduce `boundaries` to `ALL_BOUNDARIES_MAX` by joining the shortest key epochs, except recent ones."""
     kept = list(boundaries)
     while len(kept) > ALL_BOUNDARIES_MAX:

@@ -106,7 +106,7 @@ def changed(table: Mapping[bytes, tuple[Index, ...]], change: IndexChange, versi
     return found
 
 
-def named(indexes: Sequence[Index], name: str) -> Index:
+def find_index(indexes: Sequence[Index], name: str) -> Index:
     """The index with this name. Raises `CallerError` if there is none."""
     indexes = [index for index in indexes if not index.is_feed]
     for index in indexes:

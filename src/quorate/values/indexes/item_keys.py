@@ -20,7 +20,7 @@ PART_END: Final = b"\x00\x01"
 _COMPLEMENT: Final = bytes.maketrans(b"0123456789", b"9876543210")
 
 
-def ordered(kind: str, text: str) -> bytes:
+def sortable_bytes(kind: str, text: str) -> bytes:
     """Encode a valid value of the type `S`, `N` or `B` as bytes that sort like the value."""
     if kind == "S":
         return text.encode()
@@ -35,7 +35,7 @@ def ordered(kind: str, text: str) -> bytes:
     return bytes([3, exponent]) + digits
 
 
-def escaped(part: bytes) -> bytes:
+def escape_part(part: bytes) -> bytes:
     """Escape `part` so that it cannot contain `PART_END`. Escaping preserves the order."""
     return part.replace(b"\x00", b"\x00\xff")
 
@@ -50,5 +50,5 @@ def term_of(item: Mapping[str, Any], attributes: Iterable[tuple[str, str]]) -> b
         text = item.get(name, {}).get(kind)
         if not text:
             return None
-        term += escaped(ordered(kind, text)) + PART_END
+        term += escape_part(sortable_bytes(kind, text)) + PART_END
     return term

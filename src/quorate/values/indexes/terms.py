@@ -20,7 +20,7 @@ from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.elements.elements import HASH, elements_of, elements_of_type, value_of
 from quorate.values.indexes import item_keys
 from quorate.values.indexes.declarations import Index
-from quorate.values.indexes.item_keys import PART_END, escaped
+from quorate.values.indexes.item_keys import PART_END, escape_part
 from quorate.values.intent_types import Pending
 from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
@@ -40,12 +40,12 @@ _attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
 def term_of(index: Index, text: bytes) -> bytes | None:
     """The term for a field's value, or None if the index is on numbers and the value is not a number."""
     if index.type == "text":
-        return escaped(text[:TEXT_BYTES_MAX]) + PART_END
+        return escape_part(text[:TEXT_BYTES_MAX]) + PART_END
     number = number_of(text)
-    return None if number is None else escaped(_ordered(Decimal(number))) + PART_END
+    return None if number is None else escape_part(_sortable_number(Decimal(number))) + PART_END
 
 
-def _ordered(number: Decimal) -> bytes:
+def _sortable_number(number: Decimal) -> bytes:
     if not number:
         return b"\x02"
     digits = "".join(map(str, number.as_tuple().digits)).rstrip("0").encode()

@@ -45,7 +45,7 @@ from quorate.values.versions.attempts import has_operation, latest_of, lists_as_
 from quorate.values.versions.contexts import context_of
 
 
-def beside(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
+def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elements_follow: bool) -> Context | None:
     """The context of the versions in `record` that the put `own` must still replace, even those with later timestamps.
 
     None if there are none, or if a writer has seen and replaced the put. `elements_follow` means that the record's
@@ -72,7 +72,7 @@ Told = tuple[Context, bytes]
 """A replica's report to the coordinator: the fields `others` and `held` of a `Conflict`."""
 
 
-def told(
+def conflict_report(
     flags: int,
     own: Record,
     merged: Record,
@@ -95,7 +95,7 @@ def told(
     put = own.siblings[0]
     is_overtaken = covers(held.clock, *put.dot)
     elements_follow = is_overtaken and known_before is not None and descends(own.clock, known_before)
-    others = beside(put, merged, last_write_wins, elements_follow)
+    others = context_to_replace(put, merged, last_write_wins, elements_follow)
     if others is None:
         return None
     if has_names(merged.elements) and _may_be_built_on(put, held, last_write_wins):

@@ -25,10 +25,10 @@ from quorate.values.elements.merge import place_of
 from quorate.values.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
 from quorate.values.expiry.late_extensions import (
     BOUNDARIES_MAX,
+    expired_strings_to_keep,
     first_gap,
+    limit_boundaries,
     require_room_for_elements,
-    spared_strings,
-    thinned,
     with_room,
 )
 from quorate.values.pages.layout import hidden_before, is_paged
@@ -39,11 +39,11 @@ from quorate.values.versions.write_rules import Rules
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
     """Adjust the `context` of a read of `record`, so that a put with it does not replace the expired values."""
     if not has_names(record.elements):
-        unread = spared_strings(record, now_ms, rules)
+        unread = expired_strings_to_keep(record, now_ms, rules)
         if not unread:
             return context
         read = without_strings(record, unread).siblings
-        context, end = _showing(context, read), max([one.time for one in unread]) + 1
+        context, end = _narrow_to_read(context, read), max([one.time for one in unread]) + 1
         is_last = all(one.counter == record.clock[one.actor] for one in unread)
         if not is_last and all(one.time >= end or one.kind == TOMBSTONE for one in read):
             # An expired string's writer has made later writes, which a lowered clock would not cover. Use `since`
@@ -52,17 +52,17 @@ def context_without_unread(context: Context, record: Record, now_ms: int, rules:
         return replace(context, unread=tuple([one.actor for one in unread]))
     found = key_epoch_of(record, now_ms)
     since, unread = found.since, strings_before(record, found.since)
-    if not rules.apart_since_ms and now_ms >= (since >> LOGICAL_BITS) + rules.under_way_ms:
+    if not rules.apart_since_ms and now_ms >= (since >> LOGICAL_BITS) + rules.in_flight_max_ms:
         return context
     if not (found.expired or unread or (is_paged(record) and hidden_before(record, now_ms))):
         return context
     hidden = set(found.expired)
     totals = totals_in(tuple([element for element in record.elements if element not in hidden]))
-    context = _showing(context, without_strings(record, unread).siblings)
+    context = _narrow_to_read(context, without_strings(record, unread).siblings)
     return replace(context, time=max(context.time, since), marks=totals, since=since)
 
 
-def _showing(context: Context, read: list[Sibling]) -> Context:
+def _narrow_to_read(context: Context, read: list[Sibling]) -> Context:
     """Narrow `context` to the siblings that the client has `read`. This drops the ids of replaced puts (`ended`) that
     only unread siblings list, because a put that carried those ids could hide the unread siblings."""
     return replace(with_shown(context, read), ended=context_of(Record(context.clock, read)).ended)
@@ -113,11 +113,11 @@ def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules:
     boundaries = [after[count] for count in sorted(after) if count]
     if len(boundaries) <= 2 * BOUNDARIES_MAX:
         return boundaries + expired
-    old_before = (now_ms - rules.under_way_ms) << LOGICAL_BITS
+    old_before = (now_ms - rules.in_flight_max_ms) << LOGICAL_BITS
     begin, end = first_gap([element.time for element in boundaries if element.time < old_before], rules)
     kept = [element for element in expired if not begin <= element.time < end]
     require_room_for_elements(tuple(kept))
-    return thinned([element for element in boundaries if not begin <= element.time < end]) + kept
+    return limit_boundaries([element for element in boundaries if not begin <= element.time < end]) + kept
 
 
 def _begins_from(element: Element, since: int) -> bool:

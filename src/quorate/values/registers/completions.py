@@ -100,7 +100,7 @@ class CompletionRecords:
     def can_store(self, result: PutResult) -> bool:
         return self.has_room_for(len(_encode(result)))
 
-    def note(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
+    def record_result(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
         results, number = self._advance(delivery), delivery.number
         reply = b""

@@ -48,7 +48,7 @@ from quorate.values.plain.operations import ENDED, done_before
 from quorate.values.plain.results import got
 from quorate.values.registers.completions import CompletionRecords
 from quorate.values.registers.register_types import Register, Sender
-from quorate.values.registers.registers import operations_of, shortened
+from quorate.values.registers.registers import operations_of, prune_clock
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
@@ -145,7 +145,7 @@ class RegisterValue:
         if record is not None and record.elements:
             actor = self.next_event(record)[0]
             self.dot = (actor, end_of_block(record.clock.get(actor, 0)) + 1)
-            self.record = shortened(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.elements))
+            self.record = prune_clock(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.elements))
         elif record is not None and record.siblings:
             last = record.siblings[-1]
             self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
@@ -183,7 +183,7 @@ class RegisterValue:
         assert self._completions is not None
         if self.record is None:
             self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
-        self._completions.note(delivery, request, result)
+        self._completions.record_result(delivery, request, result)
 
     def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
         earlier = self.earlier(delivery)
@@ -203,11 +203,11 @@ class RegisterValue:
                 self._write(b"", "", TOMBSTONE, 0)
 
     def _apply(self, request: Request) -> Result:
-        if _is_a_clients(request):
+        if _is_client_request(request):
             self.delete_if_expired()
         try:
             if isinstance(request, PutRequest):
-                return self._repeated(request) or self._put(request)
+                return self._earlier_result(request) or self._put(request)
             return self._read()
         except WrongType as error:
             return Failure("wrong type", str(error))
@@ -220,7 +220,7 @@ class RegisterValue:
             self.pages.shown += roots_of(found.collection.elements)
         return found
 
-    def _repeated(self, request: PutRequest) -> PutResult | Failure | None:
+    def _earlier_result(self, request: PutRequest) -> PutResult | Failure | None:
         """Return the result of a write that has already run, or None. Raises `CallerError` if its id was reused."""
         record, operation = self.record, request.operation
         if not operation or record is None:
@@ -233,11 +233,11 @@ class RegisterValue:
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
                 raise CallerError(ENDED)
-            return PutResult(_outdated(context_of(record, self._name)), len(record.siblings))
+            return PutResult(_unmatchable_context(context_of(record, self._name)), len(record.siblings))
         return None
 
     def _put(self, request: PutRequest) -> PutResult:
-        if request.condition != ALWAYS and not self._meets(request):
+        if request.condition != ALWAYS and not self._meets_condition(request):
             if request.repeated and request.operation:
                 if self.record is None:
                     self._write(b"", "", TOMBSTONE, 0)
@@ -263,12 +263,12 @@ class RegisterValue:
         # A record from before the bucket became `conflicts=none` may list many ids of old retries. Shorten that list.
         if has_long_list(record):
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
-        self.record = shortened(record)
+        self.record = prune_clock(record)
         self.dot = (actor, self.record.clock[actor])
         if operation and operation not in self.operations:
             self.operations = (*self.operations, operation)[-REGISTER_OPERATIONS_MAX:]
 
-    def _meets(self, request: PutRequest) -> bool:
+    def _meets_condition(self, request: PutRequest) -> bool:
         if request.condition == IF_UNCHANGED:
             seen = request.context
             if seen is None or (seen.key_hash and seen.key_hash != self._name):
@@ -293,7 +293,7 @@ class RegisterValue:
         write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
         outcomes = tuple(write.elements.apply(changes))
         if write.elements.changed:
-            self.record, self.dot = shortened(write.result()), write.elements.dot
+            self.record, self.dot = prune_clock(write.result()), write.elements.dot
         return outcomes
 
     def _change_expiry(self, change: Change) -> PutResult:
@@ -319,7 +319,7 @@ class RegisterValue:
         return PutResult(context_of(record, self._name), siblings, outcomes)  # type: ignore[arg-type]
 
 
-def _is_a_clients(request: Request) -> bool:
+def _is_client_request(request: Request) -> bool:
     """False for the no-op write that clears a stale Paxos promise (`settling`); True for all other requests.
 
     Any replica may send that write, so it must not expire the key by that replica's clock.
@@ -327,7 +327,7 @@ def _is_a_clients(request: Request) -> bool:
     return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 
 
-def _outdated(context: Context) -> Context:
+def _unmatchable_context(context: Context) -> Context:
     """Return `context`, altered to match no version of the key. It answers a retried write that was since overwritten.
 
     Its time is 0, because clients derive lock tokens from the time and must not get the current lock holder's token.

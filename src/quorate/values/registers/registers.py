@@ -15,7 +15,7 @@ import msgspec
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.versions.actor import member_of
-from quorate.dynamo.versions.aliases import aliased
+from quorate.dynamo.versions.aliases import with_aliases
 from quorate.dynamo.versions.record import Actor, Record, decode_record, encode_record, finish_decoding, in_order
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.storage.element_types import Paged
@@ -54,7 +54,7 @@ def encode_register(
     clock = record.clock
     if not in_order(clock):
         clock = dict(sorted(clock.items()))
-    siblings = aliased(clock, record.siblings)
+    siblings = with_aliases(clock, record.siblings)
     if trace:
         last = trace if pending is None else trace | _HAS_PENDING
         return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending, last])
@@ -65,7 +65,7 @@ def encode_register(
     return _encode([clock, siblings, record.elements, ballot, operations, refused, senders])
 
 
-def shortened(record: Record) -> Record:
+def prune_clock(record: Record) -> Record:
     """Drop the oldest actors from a version vector that has too many. Registers are never merged, so this is safe.
 
     Each member's newest actors stay: a proposer looks for its own dot to learn whether an interrupted write was
@@ -113,7 +113,7 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
 
     Copies without a ballot date from when the bucket was always writable. They are merged, and the last write wins.
     """
-    found = _counting(registers)
+    found = _deciding_copies(registers)
     if ballot_of(found[0]) != NO_BALLOT:
         return found[0]
     record = resolve_last_write_wins(reduce(merge, found))
@@ -122,7 +122,7 @@ def latest(registers: Sequence[Record], merge: Merge = sync) -> Record:
     return Record(record.clock, representatives(record.siblings)[:1], record.elements)
 
 
-def _counting(registers: Sequence[Record]) -> Sequence[Record]:
+def _deciding_copies(registers: Sequence[Record]) -> Sequence[Record]:
     """Return the copies that determine the key's state: the one with the highest ballot, or newer ones without a
     ballot."""
     found = max(registers, key=ballot_of)
@@ -145,12 +145,12 @@ def is_later(one: Record, other: Record) -> bool:
     return ballot > other_ballot
 
 
-def joined(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
+def merge_encoded(bodies: Sequence[bytes], merge: Merge = sync) -> bytes:
     """Combine encoded copies of a key into the one that a replica should store. Raises `msgspec.DecodeError`."""
     if len(bodies) == 1:
         return bodies[0]
     registers = [decode_register(body) for body in bodies]
-    found = _counting(registers)
+    found = _deciding_copies(registers)
     counting = [body for body, register in zip(bodies, registers, strict=True) if register in found]
     if ballot_of(found[0]) != NO_BALLOT:
         return counting[0]

@@ -51,11 +51,11 @@ from quorate.values.versions.contexts import context_of
 
 REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 DONE: Final = PutResult(EMPTY_CONTEXT, 0)
-_NOTHING: Final = Pending()
+_NOTHING_PENDING: Final = Pending()
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
-_Paging = tuple[PageSet | None, int]
+_PagingArguments = tuple[PageSet | None, int]
 """The `pages` and `fanout` arguments of `RegisterValue`, which it needs for large collections."""
 
 
@@ -69,7 +69,7 @@ class Blocked(NamedTuple):
 
 def apply(value: RegisterValue, request: Request) -> Result | Blocked:
     """Apply a transaction step, or an ordinary request to a register that may have an intent."""
-    intent = (value.pending or _NOTHING).intent
+    intent = (value.pending or _NOTHING_PENDING).intent
     if not isinstance(request, PutRequest):
         return value.apply(request) if intent is None else _get_under(intent, value, request)
     step = request.step
@@ -83,14 +83,14 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
     return value.apply(request)
 
 
-def restored(
+def resolve_for_restore(
     key: bytes, body: bytes, body_of: Callable[[KeyName], bytes | None], pages: PageSet | None = None
 ) -> bytes:
     """Return a record from a backup, with its intent applied if the transaction had committed, and otherwise dropped.
 
     `body_of` reads other records of the same backup.
     """
-    intent = (pending_in(body) or _NOTHING).intent
+    intent = (pending_in(body) or _NOTHING_PENDING).intent
     if intent is None:
         return body
     record: Record = decode_record(body)
@@ -113,7 +113,9 @@ def if_committed(
     return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
 
-def _committed(record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging) -> RegisterValue:
+def _committed(
+    record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _PagingArguments
+) -> RegisterValue:
     """Return the value of `record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
@@ -148,7 +150,7 @@ def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
 
 
 def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
-    pending, intent = value.pending or _NOTHING, step.intent
+    pending, intent = value.pending or _NOTHING_PENDING, step.intent
     if intent is None:
         return Failure("caller", "the step has no intent")
     if pending.intent is not None:
@@ -178,7 +180,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if has_commit_record(value.pending, step.transaction):
         return DONE
     _forget(value, step)
-    pending = value.pending or _NOTHING
+    pending = value.pending or _NOTHING_PENDING
     if pending.intent is not None:
         return REFUSED
     if len(pending.commit_records) >= COMMIT_RECORDS_MAX:
@@ -216,7 +218,7 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
 
 
 def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
-    pending = value.pending or _NOTHING
+    pending = value.pending or _NOTHING_PENDING
     intent = pending.intent
     if intent is None or intent.transaction != step.transaction or value.record is None:
         return
@@ -248,7 +250,7 @@ class _StoppedClock:
 
 
 def _as_prepared(
-    record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _Paging
+    record: Record | None, intent: Intent, key: bytes, next_event: NextEvent, paging: _PagingArguments
 ) -> RegisterValue:
     """Wrap `record` with a clock stopped at the intent's time, so that the put has the same result as in its trial
     run."""

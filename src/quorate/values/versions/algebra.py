@@ -167,11 +167,11 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
         siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
         _end_together(siblings)
         if now_ms and _any_origin(siblings):
-            siblings = _without_spared(siblings)
+            siblings = _without_kept_expired(siblings)
     return [sibling for sibling in siblings if is_live(sibling, now_ms)]
 
 
-def _without_spared(siblings: list[Sibling]) -> list[Sibling]:
+def _without_kept_expired(siblings: list[Sibling]) -> list[Sibling]:
     """`siblings`, without those that had already expired when a later edit was written. A node with a slow clock would
     otherwise show them again."""
     edited_ms = 0

@@ -121,7 +121,8 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
     put wrote (None: already replaced).
 
     The result covers all of `record` except the siblings that the writer has never read, so that the next put leaves
-    them too. A version vector can express this because each sibling is its actor's latest write (`actor.unobstructed`).
+    them too. A version vector can express this because each sibling is its actor's latest write
+    (`actor.reusable_actor`).
     """
     if own is not None:
         seen = {**seen, own.actor: own.counter}

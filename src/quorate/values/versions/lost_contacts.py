@@ -74,7 +74,7 @@ class LostContacts:
         """Discard the losses of a member that has left the cluster."""
         self._members.pop(number, None)
 
-    def affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
+    def losses_affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
         """Return the losses during which one of `replicas` may have accepted a write that has not arrived here yet."""
         losses: list[Loss] = []
         for member in self._members.values():

@@ -41,7 +41,7 @@ class Rules:
         """Returns the recent losses of contact with the key's replicas. It is lazy because few writes need them."""
 
     @property
-    def under_way_ms(self) -> int:
+    def in_flight_max_ms(self) -> int:
         """How long another node's write can be in flight. After that time, this node has either received it or noticed
         that a replica is unreachable."""
         return SUPERSEDED_KEPT_MS if self.has_other_regions else NOTICED_WITHIN_MS

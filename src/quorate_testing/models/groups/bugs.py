@@ -58,7 +58,7 @@ class AppliesUnsynced(Node):
     def on_accepted(self, sender: int, message: Accepted) -> None:
         super().on_accepted(sender, message)
         lead = self.leadership(message.group)
-        if lead and message.group.reached(one.serial for one in lead.accepted.values()) == lead.serial:
+        if lead and message.group.majority_reached(one.serial for one in lead.accepted.values()) == lead.serial:
             self.durable[message.group] = self.replica(message.group).tail.end
 
 
@@ -108,8 +108,8 @@ class TrustsLostRecords(Node):
 class TakesWipeForReboot(Node):
     """6. Stops waiting for the other replicas although it has lost synced writes."""
 
-    def distrusted(self) -> int:
-        return self.forgot if self.is_patient else 0
+    def last_distrusted_version(self) -> int:
+        return self.forgot if self.waits_for_all else 0
 
 
 class VotesUnderSameRing(Node):
@@ -176,7 +176,7 @@ class RunsLateAttempts(Node):
 class ShowsOldProposals(Node):
     """9. Shows a record from before the upgrade without rewriting it."""
 
-    def undecided(self, records: Records) -> Records:
+    def undecided_records(self, records: Records) -> Records:
         return {}
 
 

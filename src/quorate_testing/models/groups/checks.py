@@ -31,7 +31,7 @@ class Violation(Exception):
     """The model has done something that the design rules out."""
 
 
-class _Answered(NamedTuple):
+class _AnsweredRequest(NamedTuple):
     reply: Reply
     newest_request: int
     """Requests with higher numbers began after this reply."""
@@ -45,25 +45,25 @@ class Promises:
     """
 
     def __init__(self) -> None:
-        self._answered: list[_Answered] = []
+        self._answered_requests: list[_AnsweredRequest] = []
         self._lost: defaultdict[int, list[range]] = defaultdict(list)
         self._given_up: defaultdict[int, list[range]] = defaultdict(list)
 
     def on_given_up(self, node: int) -> None:
         """Note that a node counts towards majorities without the writes that it has lost."""
         self._given_up[node] = list(self._lost[node])
-        self._answered = [one for one in self._answered if self._binds(one.reply)]
+        self._answered_requests = [one for one in self._answered_requests if self._binds(one.reply)]
 
     def on_lost(self, node: int, writes: range) -> None:
         """Note that a failure has undone these writes to a node's disk."""
         self._lost[node].append(writes)
-        self._answered = [one for one in self._answered if self._binds(one.reply)]
+        self._answered_requests = [one for one in self._answered_requests if self._binds(one.reply)]
 
     def on_reply(self, reply: Reply, newest_request: int) -> None:
         """Raises `Violation`."""
         _check_whole(reply.request, reply.values)
         binds = self._binds(reply)
-        for earlier in self._answered:
+        for earlier in self._answered_requests:
             for key in reply.values.keys() & earlier.reply.values.keys():
                 value, before = reply.values[key], earlier.reply.values[key]
                 if _extends(value, before):
@@ -71,7 +71,7 @@ class Promises:
                 if reply.request.number > earlier.newest_request or (binds and not _extends(before, value)):
                     raise Violation(f"lost write: key {key} had {_numbers(before)}, and then {_numbers(value)}")
         if binds:
-            self._answered.append(_Answered(reply, newest_request))
+            self._answered_requests.append(_AnsweredRequest(reply, newest_request))
 
     def _binds(self, reply: Reply) -> bool:
         kept = (all(write not in lost for lost in self._lost[node]) for node, write in reply.holders.items())
@@ -131,19 +131,19 @@ class Invariants:
         """Raises `Violation`. The node that was `wiped` last may lack records until it has synced them again."""
         for group in (*ring.former, *ring.groups):
             replicas = [nodes[number] for number in group.replicas]
-            inherited = self._inherited(group)
+            inherited = self._inherited_records(group)
             for node in replicas:
                 entries = [*inherited, *self._durable[group][: node.replica(group).applied]]
-                if node.is_complete(group) and _lacking(node.disks[-1], group, entries):
+                if node.is_complete(group) and _missing_keys(node.disks[-1], group, entries):
                     raise Violation(f"missing record: node {node.number} counts as complete")
             below = self._durable[group][: max(node.replica(group).tail.floor for node in replicas)]
             entries = below if ring.former and group in ring.groups else [*inherited, *below]
             trusted = [node for node in replicas if node is not wiped or _has_refilled(node, group)]
-            lacking = [key for node in trusted for key in _lacking(node.disks[0], group, entries)]
+            lacking = [key for node in trusted for key in _missing_keys(node.disks[0], group, entries)]
             if any(lacking.count(key) >= group.majority for key in lacking):
                 raise Violation("missing record: it has left the tail, and no majority has synced it")
 
-    def _inherited(self, group: Group) -> list[Records]:
+    def _inherited_records(self, group: Group) -> list[Records]:
         earlier = sorted(one for one in self._durable if one.since < group.since)
         return [entry for one in earlier for entry in self._durable[one]]
 
@@ -152,6 +152,6 @@ def _has_refilled(node: Node, group: Group) -> bool:
     return max(group.since, node.synced(group).compared) > node.forgot
 
 
-def _lacking(disk: Disk, group: Group, entries: Iterable[Records]) -> list[int]:
+def _missing_keys(disk: Disk, group: Group, entries: Iterable[Records]) -> list[int]:
     last = {key: record for entry in entries for key, record in entry.items()}
     return [key for key in group.keys if disk.records.get(key, ABSENT).ballot < last.get(key, ABSENT).ballot]

@@ -51,7 +51,7 @@ class Group(NamedTuple):
     def majority(self) -> int:
         return len(self.replicas) // 2 + 1
 
-    def reached(self, values: Iterable[int]) -> int:
+    def majority_reached(self, values: Iterable[int]) -> int:
         """The highest number that a majority has reached, given at most one for each replica; -1 if too few."""
         ranked = sorted(values, reverse=True)
         return ranked[self.majority - 1] if len(ranked) >= self.majority else -1
@@ -220,7 +220,7 @@ class Node:
         """The node may have lost what it wrote under ring versions up to this one."""
         self.lost = 0
         """Like `forgot`, for synced writes: the disk was wiped or restored."""
-        self.is_patient = True
+        self.waits_for_all = True
         """False once the node has stopped waiting for all replicas after a restart."""
         self.leading: dict[Group, Leadership] = {}
         self.durable: dict[Group, int] = {}
@@ -267,11 +267,11 @@ class Node:
         """Start after a power failure, or with an empty or restored disk, and abstain until `ring` has a successor."""
         self.crash()
         self.disks, self.ring, self.forgot = [disk], ring, ring.version
-        self.lost, self.is_patient = self.lost if is_intact else ring.version, True
+        self.lost, self.waits_for_all = self.lost if is_intact else ring.version, True
 
-    def distrusted(self) -> int:
+    def last_distrusted_version(self) -> int:
         """The last ring version of which this node's tails and records do not count."""
-        return self.forgot if self.is_patient else self.lost
+        return self.forgot if self.waits_for_all else self.lost
 
     def takes_part(self, version: int) -> bool:
         """True if the node serves groups under this ring version. Its forgotten promises are all of older ones."""
@@ -314,7 +314,7 @@ class Node:
 
     def remembers(self, group: Group) -> bool:
         """True unless the node may have lost a tail of this group, and has accepted none since."""
-        return max(group.since, self.replica(group).tail.term.ring) > self.distrusted()
+        return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
         """True if the answers include a majority that has lost nothing (True), or else every replica."""
@@ -353,7 +353,9 @@ class Node:
             return
         written, values = self.run(request, records)
         ballot = (lead.term, tail.end + 1)
-        entry = {key: one._replace(ballot=ballot) for key, one in {**self.undecided(records), **written}.items()}
+        entry = {
+            key: one._replace(ballot=ballot) for key, one in {**self.undecided_records(records), **written}.items()
+        }
         if entry:
             tail = tail._replace(entries=(*tail.entries, entry))
             self.accept(group, tail)
@@ -382,7 +384,7 @@ class Node:
         completed = {**records[first].completed, request.origin: (request.number, values)}
         return {**written, first: written[first]._replace(completed=completed)}, values
 
-    def undecided(self, records: Records) -> Records:
+    def undecided_records(self, records: Records) -> Records:
         """The records from before the upgrade. Each may be a proposal that only a minority has, so it is rewritten.
 
         An absent key needs no tombstone: a proposal that turns up later is a write that takes effect later.
@@ -446,8 +448,8 @@ class Node:
         if lead is None or lead.term != message.term:
             return
         lead.accepted[sender] = max(message, lead.accepted.get(sender, message))
-        serial = group.reached(one.serial for one in lead.accepted.values())
-        synced = group.reached(one.synced for one in lead.accepted.values())
+        serial = group.majority_reached(one.serial for one in lead.accepted.values())
+        synced = group.majority_reached(one.synced for one in lead.accepted.values())
         for one in [one for one in lead.waiting if one.serial <= serial and one.synced <= synced]:
             lead.waiting.remove(one)
             holders = {replica: ack.write for replica, ack in lead.accepted.items() if ack.serial >= one.serial}
@@ -469,7 +471,7 @@ class Node:
             self.store(group, replica._replace(applied=last))
 
     def applied_by_majority(self, group: Group, lead: Leadership) -> int:
-        return group.reached(one.applied for one in lead.accepted.values())
+        return group.majority_reached(one.applied for one in lead.accepted.values())
 
     def raise_floor(self, group: Group, floor: int) -> None:
         """Drop the entries that a majority has applied and synced, and announce a former group that has no others.
@@ -498,7 +500,9 @@ class Node:
     def intact_groups(self) -> set[Group]:
         """The groups for which storage still holds all that this node ever reported as applied. Gaps do not matter."""
         groups = (*self.ring.groups, *self.ring.former)
-        return {group for group in groups if max(group.since, self.replica(group).compared) > self.distrusted()}
+        return {
+            group for group in groups if max(group.since, self.replica(group).compared) > self.last_distrusted_version()
+        }
 
     def predecessors(self, group: Group) -> list[Group]:
         return [one for one in self.ring.former if one.since < group.since and not set(one.keys).isdisjoint(group.keys)]

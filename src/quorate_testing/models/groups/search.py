@@ -36,7 +36,7 @@ class World:
     def __init__(self, rng: random.Random, node_type: type[Node]) -> None:
         self.rng = rng
         self.n, self.size = rng.choice([(3, 3), (3, 3), (3, 4), (3, 4), (3, 6), (5, 6)])
-        self.ring = Ring(1, self._place(1), upgraded=rng.choice([0, 1, 1]))
+        self.ring = Ring(1, self._place_groups(1), upgraded=rng.choice([0, 1, 1]))
         self.lateness = rng.choice([0.03, 0.1, 0.3])
         """The share of messages that are delayed or lost."""
         self.overlap = rng.choice([0, 0.05, 0.15])
@@ -72,7 +72,7 @@ class World:
             self.isolate: choice([2, 6]),
             self.kill: choice([0, 3]),
             self.lose_power: choice([0, 0.5, 1.5]),
-            self.lose_patience: choice([0, 4]),
+            self.time_out_waits: choice([0, 4]),
             self.wipe: choice([0, 0, 0.7]),
         }
         for step in self.rng.choices(list(weights), list(weights.values()), k=STEPS):
@@ -262,7 +262,7 @@ class World:
 
     # --- rings ---
 
-    def _place(self, version: int) -> tuple[Group, ...]:
+    def _place_groups(self, version: int) -> tuple[Group, ...]:
         """Divide the keys among one or two random sets of replicas."""
         sets = [tuple(sorted(self.rng.sample(range(self.size), self.n))) for _ in range(self.rng.choice([1, 2]))]
         placed = {key: self.rng.choice(sets) for key in KEYS}
@@ -291,7 +291,7 @@ class World:
         ring = self.ring
         if self.planned and self.rng.random() < 0.8:
             self.planned = False
-            self.decide(ring._replace(groups=self._place(ring.version + 1), former=ring.groups), "switches")
+            self.decide(ring._replace(groups=self._place_groups(ring.version + 1), former=ring.groups), "switches")
         elif ring.upgraded and not ring.former:
             self.planned = not self.planned
             self.decide(ring, "plans" if self.planned else "aborts")
@@ -316,12 +316,12 @@ class World:
             self.restart(node, self.rng.choice([node.disks[0], self.rng.choice(node.disks)]))
         self.seen["power failures"] += 1
 
-    def lose_patience(self, _: Node) -> None:
+    def time_out_waits(self, _: Node) -> None:
         for node in self._some_nodes():
             self.stop_waiting(node)
 
     def stop_waiting(self, node: Node) -> None:
-        node.is_patient = False
+        node.waits_for_all = False
         self.promises.on_given_up(node.number)
 
     def wipe(self, node: Node) -> None:

@@ -45,7 +45,7 @@ class Model:
     writes: list[Write] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)
 
-    def unexplained(self) -> list[str]:
+    def unexplained_reads(self) -> list[str]:
         return [
             f"{read.key!r} has {read.values} at {read.ended_us / 1000:.1f} ms, which no live edition explains"
             for read in self.reads
@@ -55,7 +55,7 @@ class Model:
     def _editions(self, began_us: float, ended_us: float) -> list[int]:
         return sorted({one.edition for one in self.periods if one.began_us <= ended_us and began_us <= one.ended_us})
 
-    def _reached(self, write: Write) -> list[int]:
+    def _possible_editions(self, write: Write) -> list[int]:
         """The editions that a write may have gone to. One that failed may have gone to a period that has ended, at a
         node that was cut off, and a rollback may show it."""
         if write.edition is not None:
@@ -65,6 +65,8 @@ class Model:
     def _explains(self, edition: int, read: Read) -> bool:
         writes = [write for write in self.writes if write.key == read.key]
         if not read.values:
-            return not any(one.acknowledged_us < read.began_us and self._reached(one) == [edition] for one in writes)
+            return not any(
+                one.acknowledged_us < read.began_us and self._possible_editions(one) == [edition] for one in writes
+            )
         by_value = {write.value: write for write in writes}
-        return all(value in by_value and edition in self._reached(by_value[value]) for value in read.values)
+        return all(value in by_value and edition in self._possible_editions(by_value[value]) for value in read.values)

@@ -78,10 +78,10 @@ class BucketSimulation:
             slow_reads=has_slow_reads(streams, options),
         )
         stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
-        self._scene = FaultContext(self.cluster, stakes, streams, self.trace, options.skipped)
-        self._links = LinkFaults(self._scene)
-        processes = ProcessFaults(self._scene)
-        hosts = HostFaults(self._scene, processes)
+        self._fault_context = FaultContext(self.cluster, stakes, streams, self.trace, options.skipped)
+        self._links = LinkFaults(self._fault_context)
+        processes = ProcessFaults(self._fault_context)
+        hosts = HostFaults(self._fault_context, processes)
         self._inject = {**processes.injectors(), **hosts.injectors(), **self._links.injectors()}
         self._operator = Operator(self.cluster)
         self._model = Model()
@@ -93,23 +93,23 @@ class BucketSimulation:
         self._orders_given = 0
         self._returned_us = math.inf
         """When the last order was reported as done."""
-        self._requesting = False
+        self._is_requesting = False
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
         return [(BUCKET, b"k%d" % number) for number in range(2 * self.options.keys)]
 
-    def found(self) -> list[Violation]:
+    def all_violations(self) -> list[Violation]:
         return self.cluster.rings.violations + self._violations
 
     def run(self) -> Outcome:
         try:
             self._heal()
-            self._requesting = True
+            self._is_requesting = True
             self._request()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._round(number)
-            self._requesting = False
+            self._is_requesting = False
             self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted")
             self._check_single_keys()
             self._violations += check_all_trees(self.cluster)
@@ -117,7 +117,7 @@ class BucketSimulation:
             self._violations.append(Violation("heal", str(stuck)))
         except Exception as error:
             self._violations.append(Violation("exception", f"{type(error).__name__}: {error}"))
-        self._violations += [Violation("model", text) for text in self._model.unexplained()]
+        self._violations += [Violation("model", text) for text in self._model.unexplained_reads()]
         return Outcome(
             seed=self.seed,
             trace_hash=self.trace.digest(),
@@ -125,11 +125,11 @@ class BucketSimulation:
             virtual_ms=self.loop.now_us // 1000,
             durability=self.cluster.defaults.durability,
             operations={"get ok": len(self._model.reads), "put": len(self._model.writes)},
-            faults=dict(sorted(self._scene.counts.items())),
-            violations=self.found()[:VIOLATIONS_MAX],
+            faults=dict(sorted(self._fault_context.counts.items())),
+            violations=self.all_violations()[:VIOLATIONS_MAX],
             reached=self.cluster.counters(),
             nodes=len(self.cluster.machines),
-            occurred=list(self._scene.happened),
+            occurred=list(self._fault_context.happened),
         )
 
     # The operator.
@@ -149,14 +149,14 @@ class BucketSimulation:
         edition = self._previous if order == "rollback" and self._previous is not None else number
         self._previous = None if order == "delete" else present.edition
         model.periods.append(Period(edition, self.loop.now_us))
-        self._scene.note(None, "operator", f"{order}: edition {edition}")
+        self._fault_context.trace_action(None, "operator", f"{order}: edition {edition}")
         self._order("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
         if self._returned_us < math.inf:
             self._write_late(cut_off, number)
         version = self._entry().changed
         self._wait(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._returned_us, self.loop.now_us)
-        self._wait(lambda: not self._scene.running, "the faults did not end")
+        self._wait(lambda: not self._fault_context.running, "the faults did not end")
         self._heal()
         self._check_single_keys()
         for member in cut_off:
@@ -231,7 +231,7 @@ class BucketSimulation:
 
     def _request(self) -> None:
         """Send one request, without waiting for earlier ones."""
-        if not self._requesting:
+        if not self._is_requesting:
             return
         rng, model, began_us = self._rng, self._model, self.loop.now_us
         self.loop.after_ms(rng.exponential(12.0), self._request)
@@ -269,8 +269,8 @@ class BucketSimulation:
         self._advance(ANSWERED_WITHIN_MS)
         for member in side:
             self.cluster.jump(member, -behind_ms)
-        self._scene.running = True
-        self._scene.note(None, "partition", f"{side} cut off")
+        self._fault_context.running = True
+        self._fault_context.trace_action(None, "partition", f"{side} cut off")
         for one, other in product(side, sorted(set(numbers) - set(side))):
             self.cluster.network.block(one, other)
             self.cluster.network.block(other, one)
@@ -278,15 +278,15 @@ class BucketSimulation:
 
     def _inject_fault(self, number: int) -> None:
         kinds = [kind for kind in FAULTS if kind in self.options.faults]
-        self._scene.running = True
+        self._fault_context.running = True
         for place in range(self._rng.below(3) if kinds else 0):
-            kind, fault = self._rng.choice(kinds), self._scene.occurrence(f"f{10 * number + place}")
+            kind, fault = self._rng.choice(kinds), self._fault_context.occurrence(f"f{10 * number + place}")
             if fault and (what := self._inject[kind](fault)):
-                self._scene.note(fault, kind, what)
+                self._fault_context.trace_action(fault, kind, what)
         self.loop.after_ms(self._rng.uniform(400.0, 3_000.0), self._end_faults)
 
     def _end_faults(self) -> None:
-        self._scene.running = False
+        self._fault_context.running = False
         self._links.heal()
         for number, machine in self.cluster.machines.items():
             if machine.returns:

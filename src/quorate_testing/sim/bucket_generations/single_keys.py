@@ -32,7 +32,7 @@ class SingleKeys:
         self._cluster = cluster
         self._operator = operator
         self._rng = rng
-        self._expected: dict[tuple[bytes, bytes], list[bytes]] = {}
+        self._expected_values: dict[tuple[bytes, bytes], list[bytes]] = {}
         """(bucket, key) → the values that it must hold."""
         self._deleted: list[bytes] = []
         """Buckets that have not been written again."""
@@ -52,7 +52,7 @@ class SingleKeys:
         """Each adds to the same counter after the change, with w=1."""
         for number in members:
             request = _addition(bucket, round_, number, 1, 1)
-            if self._expected.pop((bucket, request.key), None) is not None:
+            if self._expected_values.pop((bucket, request.key), None) is not None:
                 self._write(number, request, [b"1"])
 
     def delete_other_buckets(self, round_: int, wait: WaitFor) -> None:
@@ -64,7 +64,7 @@ class SingleKeys:
         self._operator.order(lambda node, reply: self._delete(names, node, reply))
         wait(lambda: not self._operator.pending, "a delete is never done")
         self._deleted += names
-        self._expected.update({(name, b"old"): [] for name in names})
+        self._expected_values.update({(name, b"old"): [] for name in names})
 
     def _delete(self, names: list[bytes], node: Node, reply: Reply) -> None:
         if names[0] in self._cluster.rings.newest.metadata.bucket_epochs.buckets:
@@ -84,7 +84,7 @@ class SingleKeys:
     def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
-        expected = self._expected  # Ignore a reply that arrives after the next check.
+        expected = self._expected_values  # Ignore a reply that arrives after the next check.
 
         def on_result(result: Any) -> None:
             if isinstance(result, PutResult) and (values or loop.now_us - began_us < 1000 * ANSWERED_WITHIN_MS):
@@ -101,7 +101,7 @@ class SingleKeys:
             lambda: not any(map(_has_writes_to_send, nodes)),
             "hints are never delivered",
         )
-        expected, self._expected = dict(self._expected), {}
+        expected, self._expected_values = dict(self._expected_values), {}
         wrong: dict[str, None] = {}
 
         def read(name: tuple[bytes, bytes], node: Node, reply: Reply) -> None:

@@ -21,16 +21,17 @@ class Availability:
         self.victim = 0
         """The latest victim. The next fault waits until the cluster is healthy again."""
 
-    def sound(self, node: int) -> bool:
+    def is_healthy(self, node: int) -> bool:
         """True if `node` has no fault, and has fully recovered from the last one."""
         return node != self.victim or self._cluster.whole()
 
-    def judge(self, node: int, w: int, was_sound: bool, failure: Failure) -> list[Violation]:
-        """Check the failure of a sloppy put at `node`. `was_sound` is the result of `sound` when the put was sent."""
+    def check_failure(self, node: int, w: int, was_sound: bool, failure: Failure) -> list[Violation]:
+        """Check the failure of a sloppy put at `node`. `was_sound` is the result of `is_healthy` when the put was
+        sent."""
         if failure.kind not in ("unavailable", "overloaded"):
             return []
         enough = len(self._cluster.machines) - 1 >= self._cluster.defaults.n + 1
-        if w == 1 or (enough and was_sound and self.sound(node)):
+        if w == 1 or (enough and was_sound and self.is_healthy(node)):
             return [
                 Violation(
                     Check.AVAILABILITY, f"n{node} refused a put with w={w}, and only n{self.victim} was out: {failure}"

@@ -44,7 +44,7 @@ from quorate_testing.sim.base.history import (
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
-NOTHING = Record({}, [])
+EMPTY_RECORD = Record({}, [])
 _NAMED_FOR_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 """A write records the operation id of a value that it replaces only if the value is younger than this."""
 
@@ -97,7 +97,8 @@ def check_no_loss(
         # The events of one write are equivalent: replacing one of them replaces them all.
         accounted = any(dot in standing or covers(replaced, dot) for dot in observer.dots_of(write))
         # A change of `conflicts` drops a tombstone beside a live sibling, even if the change is then aborted
-        # (`values.conversion_rules.settled`). The resurrection check verifies that the deleted values stay deleted.
+        # (`values.conversion_rules.converted_record`). The resurrection check verifies that the deleted values stay
+        # deleted.
         accounted |= last_write_wins and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
@@ -337,7 +338,7 @@ def check_quorum_reads(
                 missed = [
                     dot
                     for dot in floors.get((read.storage_key, w), {}).items()
-                    if not covers(read.clock, dot) and not _excused(read, dot, tombstones)
+                    if not covers(read.clock, dot) and not _is_excused(read, dot, tombstones)
                 ]
                 if missed:
                     violations.append(
@@ -373,7 +374,7 @@ def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list
     return sorted(events)
 
 
-def _excused(read: ReadEntry, dot: Dot, tombstones: CollectedTombstones | None) -> bool:
+def _is_excused(read: ReadEntry, dot: Dot, tombstones: CollectedTombstones | None) -> bool:
     return tombstones is not None and tombstones.excuses(read.storage_key, dot, read.completed_us)
 
 

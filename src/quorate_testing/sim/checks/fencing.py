@@ -42,9 +42,9 @@ class FenceCheck:
 
         def look() -> None:
             process = machine.process
-            if machine.incarnations != incarnation or process is None or not process.alive or machine.gone:
+            if machine.incarnations != incarnation or process is None or not process.alive or machine.is_removed:
                 return
-            if not error and (not machine.disk.filled or machine.disk.fillings != fillings):
+            if not error and (not machine.disk.is_filled or machine.disk.fillings != fillings):
                 return
             if process.paused_until_us > since_us:
                 self._expect(machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error)

@@ -143,15 +143,15 @@ class _Quorums:
         self._n = n
         self._tombstones = tombstones
         self._quorum_min = quorum_min
-        self._changing = quorum_min > 1
+        self._quorums_change = quorum_min > 1
         self._findings = findings
         self._losses = _Losses(history.losses_us, history.key_losses_us)
         self._any_losses = _Losses([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
-        self._acked: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
+        self._acked_dots: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
         """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
         self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
         """For each (session, storage key), the (time, kind, index) of its strict reads and acknowledgements."""
-        self._own: list[tuple[int, int, Dot]] = []
+        self._strict_acks: list[tuple[int, int, Dot]] = []
         """(w, when it was invoked, dot) of all strict acknowledgements."""
         self._collect(observer)
 
@@ -176,9 +176,9 @@ class _Quorums:
                 acked = (counter, ack.completed_us, ack.invoked_us)
                 for place in places:
                     place.setdefault(actor, []).append(acked)
-                course.append((ack.completed_us, _ACK, len(self._own)))
-                self._own.append((write.w, ack.invoked_us, known[0]))
-        self._acked = {
+                course.append((ack.completed_us, _ACK, len(self._strict_acks)))
+                self._strict_acks.append((write.w, ack.invoked_us, known[0]))
+        self._acked_dots = {
             place: {actor: _AckedDots(acked) for actor, acked in actors.items()} for place, actors in found.items()
         }
 
@@ -203,7 +203,7 @@ class _Quorums:
             if loss_us > own_loss_us:
                 own, own_loss_us = {}, loss_us
             if read is None:
-                w, invoked_us, (actor, counter) = self._own[index]
+                w, invoked_us, (actor, counter) = self._strict_acks[index]
                 if invoked_us > loss_us:
                     floor = own.setdefault(w, {})
                     floor[actor] = max(floor.get(actor, 0), counter)
@@ -211,7 +211,7 @@ class _Quorums:
             self._check_own(read, own)
             self._check_acked(read, seen, loss_us)
             _join_into(seen, read.clock)
-            if self._changing:
+            if self._quorums_change:
                 continue
             loss_us = _last_us(any_losses_us, until_us)
             if loss_us > sure_loss_us:
@@ -226,14 +226,14 @@ class _Quorums:
             if read.r + w <= self._n:
                 continue
             self._findings.pairs[READ_YOUR_WRITES] += len(floor)
-            missed = self._missed(read, floor)
+            missed = self._missed_dots(read, floor)
             if missed:
                 text = f"its session wrote {missed} before, acknowledged with w={w}"
                 self._report(READ_YOUR_WRITES, read, text)
 
     def _check_acked(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
         """Check that `read` covers the acknowledged writes that the session has already seen."""
-        acked = self._acked.get((read.storage_key, max(self._quorum_min, self._n - read.r + 1)))
+        acked = self._acked_dots.get((read.storage_key, max(self._quorum_min, self._n - read.r + 1)))
         if acked is None or not seen:
             return
         floor: VersionVector = {}
@@ -243,17 +243,17 @@ class _Quorums:
             if last:
                 floor[actor] = last
         self._findings.pairs[MONOTONIC_READS] += bool(floor)
-        missed = self._missed(read, floor)
+        missed = self._missed_dots(read, floor)
         if missed:
             self._report(MONOTONIC_READS, read, f"its session had read {missed} before, which were acknowledged")
 
     def _check_read_of_all_replicas(self, read: ReadEntry, sure: VersionVector) -> None:
         self._findings.pairs[MONOTONIC_READS] += 1
-        missed = self._missed(read, sure)
+        missed = self._missed_dots(read, sure)
         if missed:
             self._report(MONOTONIC_READS, read, f"its session had read {missed} before, and now asked all replicas")
 
-    def _missed(self, read: ReadEntry, floor: VersionVector) -> list[Dot]:
+    def _missed_dots(self, read: ReadEntry, floor: VersionVector) -> list[Dot]:
         clock, tombstones = read.clock, self._tombstones
         missed = [dot for dot in floor.items() if clock.get(dot[0], 0) < dot[1]]
         if missed and tombstones is not None:
@@ -350,7 +350,7 @@ class _Causality:
             events += count
             from_puts += puts
             if past and not descends(clock, past):
-                ignorant = ignorant or bool(self._missed(key, clock, past, where))
+                ignorant = ignorant or bool(self._missed_dots(key, clock, past, where))
             for sibling in siblings:
                 if past.get(sibling.actor, 0) >= sibling.counter and sibling not in replaced:
                     replaced.append(sibling)
@@ -373,7 +373,7 @@ class _Causality:
                     wrong = covers(context, shown.dot)
                     text = f"shows {shown.value!r} (dot {shown.dot})"
                 else:
-                    missed = self._missed(key, clock, context, where)
+                    missed = self._missed_dots(key, clock, context, where)
                     wrong = bool(missed)
                     text = f"does not know {missed}"
                 if wrong and source not in blamed:
@@ -381,7 +381,7 @@ class _Causality:
                     self._report(write, answer, text)
         assert blamed, "what the joined past covers, the context of some event covers"
 
-    def _missed(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
+    def _missed_dots(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
         """Return the dots of `past` that `clock` should cover and does not.
 
         An acknowledgement's clock omits a put whose latest event the writer has not seen, with all its earlier events

@@ -83,12 +83,12 @@ def check_write_order(
                 check.replaced.setdefault((key, sibling.dot), []).append(one)
     for key, final in finals.items():
         for sibling in representatives(final.siblings):
-            check.shown(key, sibling.dot, n, AT_THE_END_US, "stands in the end")
+            check.check_returned(key, sibling.dot, n, AT_THE_END_US, "stands in the end")
     for read in history.reads:
         if read.strict and read.r >= quorum_min:
             for sibling in read.siblings:
                 text = f"was answered to a read with r={read.r} from {read.invoked_us} µs"
-                check.shown(read.storage_key, sibling.dot, read.r, read.invoked_us, text)
+                check.check_returned(read.storage_key, sibling.dot, read.r, read.invoked_us, text)
     return check.violations, check.asked
 
 
@@ -103,7 +103,7 @@ class _Check:
         self.violations: list[Violation] = []
         self.asked = 0
 
-    def shown(self, key: bytes, dot: Dot, r: int, at_us: int, text: str) -> None:
+    def check_returned(self, key: bytes, dot: Dot, r: int, at_us: int, text: str) -> None:
         """Check that no write had replaced `dot` when `r` replicas returned it at `at_us`."""
         for second in self.replaced.get((key, dot), ()):
             stored_us = min(ack.completed_us for ack in second.acks)

@@ -59,9 +59,9 @@ class Machine:
         self.newborn = newborn
         self.served = False
         """True once the node has been ready. From then on, an empty disk means lost data."""
-        self.gone = False
+        self.is_removed = False
         """True if the member was removed, or is about to be. It is not restarted automatically."""
-        self.owes = False
+        self.left_with_data = False
         """True if the member left with its whole region, and may have data that others lack. It is restarted until it
         exits."""
         self.disk = disk
@@ -90,7 +90,7 @@ class Machine:
     @property
     def returns(self) -> bool:
         """True if the process is down, and will be restarted automatically."""
-        return not self.up and (self.owes or not self.gone)
+        return not self.up and (self.left_with_data or not self.is_removed)
 
     @property
     def up(self) -> bool:
@@ -183,7 +183,7 @@ class Cluster:
             self._disks,
             read=self.rings.replicas,
             all_replicas=self.rings.all_replicas,
-            staying=self.rings.staying,
+            staying=self.rings.staying_replicas,
             region_of=lambda number: self.machines[number].own.region,
             synced=self.defaults.durability == "fsync",
         )
@@ -196,7 +196,7 @@ class Cluster:
             replicas=self.replicas,
             known=self._stored_clock,
         )
-        tombstones.homes_of = self._replicas_in_own_ring
+        tombstones.replicas_of = self._replicas_in_own_ring
         tombstones.set_back = lambda member: self.machines[member].set_back
         tombstones.recent_replicas = self.rings.recent_replicas_without
         tombstones.has_left = lambda number: all(member.number != number for member in self.ring.members)
@@ -253,7 +253,7 @@ class Cluster:
         """
         machine = self.machines[number]
         assert not machine.up, "one process a machine"
-        if machine.disk.failing:
+        if machine.disk.is_failing:
             return
         machine.incarnations += 1
         process = Process(self.loop, machine.clock.rate)
@@ -276,7 +276,7 @@ class Cluster:
                 own=machine.own,
                 newborn=machine.newborn,
                 new_cluster=not machine.served,
-                on_departed=lambda: process.call_soon(lambda: self._departed(machine)),
+                on_departed=lambda: process.call_soon(lambda: self._on_departure(machine)),
             )
             machine.newborn = False
             machine.node = node
@@ -301,14 +301,14 @@ class Cluster:
         tell = keeper.on_adopted
 
         def adopted() -> None:
-            self.rings.adopted(number, keeper.chain.confirmed)
+            self.rings.record_adoption(number, keeper.chain.confirmed)
             tell()
 
         keeper.on_adopted = adopted
-        self.rings.adopted(number, keeper.chain.confirmed)
+        self.rings.record_adoption(number, keeper.chain.confirmed)
 
-    def _departed(self, machine: Machine) -> None:
-        machine.gone, machine.owes = True, False
+    def _on_departure(self, machine: Machine) -> None:
+        machine.is_removed, machine.left_with_data = True, False
         has_failed = machine.broken
         self.stop(machine.number)
         self.on_departed(machine.number, has_failed)
@@ -417,9 +417,9 @@ class Cluster:
         stopped = ring.transition.stopped if ring.transition is not None else []
         return [member.number for member in ring.members if member.number not in stopped]
 
-    def present(self) -> list[int]:
+    def present_machines(self) -> list[int]:
         """Return all machines that were not removed."""
-        return [number for number, machine in self.machines.items() if not machine.gone]
+        return [number for number, machine in self.machines.items() if not machine.is_removed]
 
     @staticmethod
     def _has_newest_ring(machine: Machine) -> bool:
@@ -438,7 +438,7 @@ class Cluster:
         machine = self.machines[number]
         if machine.forgetful and machine.node is not None:
             rings = machine.node.rings
-            if rings.doubted or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
+            if rings.may_be_restored or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
             if rings.chain.memory is Memory.FOUNDING:  # Until it learns that other members have a longer history.
                 return rings.chain.ring.version + 1 >= self.ring.version
@@ -515,9 +515,9 @@ class Cluster:
 
     def _stored_clock(self, number: int, stored_key: bytes) -> VersionVector | None:
         """Return the clock of a key on this member's disk. None if the disk has recently lost data."""
-        return None if self.lost_lately(number, stored_key) else self.copies.knows(number, stored_key)
+        return None if self.lost_recently(number, stored_key) else self.copies.knows(number, stored_key)
 
-    def lost_lately(self, number: int, stored_key: bytes) -> bool:
+    def lost_recently(self, number: int, stored_key: bytes) -> bool:
         """True if this disk lost the key, or everything, so recently that older messages may still be in flight."""
         machine = self.machines[number]
         damaged_us = machine.damaged.get(stored_key, (-RECENT_LOSS_US, b""))[0]

@@ -37,14 +37,14 @@ REGIONS_SHARE = 0.2
 """Share of seeds with several regions."""
 REGION_NODES: tuple[int, ...] = (1, 2, 3, 3, 3)
 DISTANCES_MS = (20.0, 150.0)
-CALM_MS = 3_000
+FAULT_FREE_MS = 3_000
 HOURS_MS = 3_600_000
 GRACES_MS = (HOURS_MS // 6, 24 * HOURS_MS)
 EXCHANGE_INTERVALS_MS = (2_000, 10_000)
 SWEEP_INTERVAL_MS = 6_000
 COLLECT_QUIET_MS = 8_000
 """Longer than the timeouts of the simulated clients and of hints, so no message stays in flight for longer."""
-HOMES_AWAITED_MS = (HOURS_MS, 3_000)
+HINT_WAITS_MS = (HOURS_MS, 3_000)
 JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """In some seeds nodes read nearly everything from their disks."""
@@ -95,14 +95,14 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
     options_of_nodes = _options_of_nodes(rng, has_bursts(streams, options))
     next_day = rng.chance(0.3)
-    calm_ms = CALM_MS if rng.chance(0.5) else 0
+    calm_ms = FAULT_FREE_MS if rng.chance(0.5) else 0
     strict: tuple[bytes, ...] = (rng.choice((BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS)),)
     if rng.chance(0.5):
         strict += (BUCKET_EXPIRING,)
     last_write_wins: tuple[bytes, ...] = (BUCKET_LAST_WRITE_WINS, BUCKET_EXPIRING)[: 1 + rng.chance(0.5)]
     nodes = options.nodes or rng.choice(NODES)
     regions, distances_ms = _regions(streams.stream("options", "regions"), options)
-    changing, grows = _changing(streams, options, bool(regions))
+    changing, grows = _choose_changing_buckets(streams, options, bool(regions))
     strict += tuple(bucket for bucket in changing if bucket == BUCKET_CHANGING)
     of_elements = streams.stream("options", "cells")
     cell_clients = 1 + of_elements.below(ELEMENT_CLIENTS_MAX) if of_elements.chance(ELEMENTS_SHARE) else 0
@@ -137,7 +137,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     )
 
 
-def _changing(streams: Streams, options: SimOptions, regions: bool) -> tuple[tuple[bytes, ...], bool]:
+def _choose_changing_buckets(streams: Streams, options: SimOptions, regions: bool) -> tuple[tuple[bytes, ...], bool]:
     """Return the buckets whose n, r and w change, and whether the cluster grows from one node."""
     kinds = enabled(options.faults, streams)
     if PROPERTIES not in kinds:
@@ -182,7 +182,7 @@ def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
         whole_record_bytes_max=rng.choice(WHOLE_RECORDS_BYTES),
         record_cache_bytes=rng.choice(CACHES_BYTES),
         anti_entropy_interval_ms=rng.choice(EXCHANGE_INTERVALS_MS),
-        hint_home_awaited_ms=rng.choice(HOMES_AWAITED_MS),
+        hint_home_awaited_ms=rng.choice(HINT_WAITS_MS),
         journal_bytes_max=rng.choice(JOURNALS_BYTES),
         sweep_interval_ms=SWEEP_INTERVAL_MS,
         scrub_interval_ms=SWEEP_INTERVAL_MS,

@@ -21,30 +21,30 @@ class BadBlocks:
     """Injects bad blocks. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: FaultContext) -> None:
-        self._scene = scene
+        self._fault_context = scene
 
     def injectors(self) -> dict[str, Injector]:
         return {BAD_BLOCK: self._break}
 
     def heal(self, number: int) -> None:
         """If this machine has a bad block, stop its process and rebuild its store."""
-        cluster = self._scene.cluster
+        cluster = self._fault_context.cluster
         machine = cluster.machines[number]
         if machine.disk.bad_block is not None:
             if machine.up:
                 cluster.stop(number)
-            self._scene.history.losses_us.append(cluster.loop.now_us)
-            rebuilt = machine.disk.picture()
+            self._fault_context.history.losses_us.append(cluster.loop.now_us)
+            rebuilt = machine.disk.take_snapshot()
             rebuilt.clean = False  # The hash trees that the stop has saved are wrong.
             cluster.set_back(number, rebuilt, restarted=False)
             cluster.copies.leaving.pop(number, None)
 
     def _break(self, fault: FaultInstance) -> str:
-        rng, scene, cluster = fault.rng, self._scene, self._scene.cluster
+        rng, scene, cluster = fault.rng, self._fault_context, self._fault_context.cluster
         space = rng.choice((Space.DATA, Space.DATA, Space.DATA, Space.HINTS, Space.META))
         place, size, writes = rng.random(), rng.choice(BLOCK_KEYS), rng.below(200)
         machine = cluster.machines.get(scene.victim(rng))
-        if machine is None or machine.disk.failing or not machine.disk.keys[space]:
+        if machine is None or machine.disk.is_failing or not machine.disk.keys[space]:
             return ""
         if machine.number in cluster.copies.leaving or not scene.can_lose_disk(machine.number):
             return ""
@@ -59,12 +59,14 @@ class BadBlocks:
 
     def _check(self, machine: Machine, fault: FaultInstance) -> None:
         block = machine.disk.bad_block
-        if block is None or machine.gone:
+        if block is None or machine.is_removed:
             return
         if machine.up and not block.found_by:
-            self._scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+            self._fault_context.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
             return
         self.heal(machine.number)
-        self._scene.note(fault, "store rebuilt", f"n{machine.number}, after {block.found_by or 'a restart'}")
+        self._fault_context.trace_action(
+            fault, "store rebuilt", f"n{machine.number}, after {block.found_by or 'a restart'}"
+        )
         if not machine.held:
-            self._scene.cluster.start(machine.number)
+            self._fault_context.cluster.start(machine.number)

@@ -33,7 +33,7 @@ class BucketChanges:
         self._faults = faults
         self._rng = rng = streams.stream("tuning")
         self._mean_interval_ms = rng.uniform(500.0, 6_000.0)
-        self._named = 0
+        self._names_given = 0
         self._running = False
         self.counts: dict[str, int] = {}
 
@@ -47,16 +47,16 @@ class BucketChanges:
         self._running = False
 
     def _schedule(self) -> None:
-        self._cluster.loop.after_ms(self._rng.exponential(self._mean_interval_ms), self._act)
+        self._cluster.loop.after_ms(self._rng.exponential(self._mean_interval_ms), self._run_random_action)
 
-    def _act(self) -> None:
+    def _run_random_action(self) -> None:
         if not self._running:
             return
         self._schedule()
-        self._named += 1
-        fault = self._faults.scene.occurrence(f"b{self._named}")
+        self._names_given += 1
+        fault = self._faults.scene.occurrence(f"b{self._names_given}")
         machines = self._cluster.machines
-        ready = [number for number, machine in machines.items() if machine.ready and not machine.gone]
+        ready = [number for number, machine in machines.items() if machine.ready and not machine.is_removed]
         if fault is None or self._faults.skipping or not ready:
             return
         number = fault.rng.choice(ready)
@@ -76,7 +76,7 @@ class BucketChanges:
             name = f"bucket: {what} {outcome}"
             self.counts[name] = self.counts.get(name, 0) + 1
 
-        self._faults.scene.note(fault, PROPERTIES, f"{bucket.decode()} {told} at n{number}")
+        self._faults.scene.trace_action(fault, PROPERTIES, f"{bucket.decode()} {told} at n{number}")
         node.set_bucket(bucket, changes, replied)
 
     def _choose_n(self, rng: SeededRng) -> dict[str, str]:

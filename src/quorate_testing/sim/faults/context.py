@@ -87,7 +87,7 @@ class FaultContext:
         """Return the fault with this name, or None if it is skipped."""
         return None if name in self._skipped else FaultInstance(name, self._streams.stream("fault", name))
 
-    def note(self, fault: FaultInstance | None, kind: str, what: str) -> None:
+    def trace_action(self, fault: FaultInstance | None, kind: str, what: str) -> None:
         """Record an action of `fault` in the trace. None means an action of the run itself."""
         if fault is not None:
             self.happened[fault.name] = True
@@ -148,7 +148,7 @@ class FaultContext:
             return self.can_lose_disk(workers[0])
         if MEMBERSHIP in self.enabled or PROPERTIES in self.enabled:  # Plans can put two replicas on one host.
             return False
-        if not all(map(cluster.remembers, cluster.present())) or not all(map(self.can_lose_disk, workers)):
+        if not all(map(cluster.remembers, cluster.present_machines())) or not all(map(self.can_lose_disk, workers)):
             return False
         return all(
             cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
@@ -170,7 +170,7 @@ class FaultContext:
     def _another_disk_is_wiped(self, victim: int) -> bool:
         """True if another node's disk was wiped. After transactions, two lost disks need an operator, even if the nodes
         share no keys."""
-        machines = [self.cluster.machines[number] for number in self.cluster.present()]
+        machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
         if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
             return False
         return any(one.number != victim and one.is_emptied() for one in machines)
@@ -196,7 +196,7 @@ class FaultContext:
         lost = cluster.lose_power(victim)
         if lost:
             self.history.unsynced_losses_us.append(cluster.loop.now_us)
-        self.note(fault, "power lost", f"n{victim}, {lost} batches")
+        self.trace_action(fault, "power lost", f"n{victim}, {lost} batches")
         return True
 
     def can_lose(self, victim: int, wiped: bool, others_may_lose_unsynced: bool, only_key: bytes | None = None) -> bool:
@@ -216,7 +216,9 @@ class FaultContext:
         if only_key is not None:
             keys = [only_key] if only_key in keys else []
         unsure = {number: True for number in cluster.copies.leaving if number != victim}
-        unsure.update({n: True for n in cluster.present() if n != victim and not _has_votes_for(cluster, n, keys)})
+        unsure.update(
+            {n: True for n in cluster.present_machines() if n != victim and not _has_votes_for(cluster, n, keys)}
+        )
         sides = [side for key in keys for side in cluster.rings.newest.placement(key).sides]
         return all(len(side) >= REPLICAS_MIN and not any(number in unsure for number in side) for side in sides)
 

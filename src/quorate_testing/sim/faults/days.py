@@ -21,8 +21,8 @@ from quorate_testing.sim.faults.context import WorkloadData
 QUIET_MS = 6_000
 """Longer than any timeout between nodes, and than the time to notice a broken connection."""
 POLL_MS = 250
-PATIENCE_POLLS = 80
-CALM_MS = 30_000
+POLLS_MAX = 80
+FAULT_FREE_MS = 30_000
 """Long enough to find tombstones, prove that they can go, and remove them."""
 GRACE_MARGIN_MS = 90_000
 """The margin below and above `grace`. It exceeds the maximum clock skew."""
@@ -31,25 +31,25 @@ GRACE_MARGIN_MS = 90_000
 class Clients(Protocol):
     """The part of a workload that faults use."""
 
-    def stakes(self) -> WorkloadData: ...
+    def workload_data(self) -> WorkloadData: ...
 
-    def rest(self) -> None:
+    def pause_requests(self) -> None:
         """Send no new requests until `resume`."""
 
-    def quiet(self) -> bool:
+    def is_quiet(self) -> bool:
         """True if the clients are paused, and no request is in flight."""
 
     def resume(self) -> None: ...
 
 
-class Days:
+class DaySkipper:
     """Runs scenarios in which days pass, one at a time."""
 
     def __init__(self, cluster: Cluster, workload: Clients) -> None:
         self._cluster = cluster
         self._workload = workload
         self._note: Callable[[str, str], None] = lambda kind, what: None
-        self._afterwards: Callable[[], None] | None = None
+        self._on_finished: Callable[[], None] | None = None
         self._rng: SeededRng | None = None
         self._generation = 0
         self._cut: list[tuple[int, int]] = []
@@ -68,7 +68,7 @@ class Days:
         """
         assert not self.running
         self._note = note
-        self._afterwards = afterwards
+        self._on_finished = afterwards
         self.running = True
         self._rng = rng
         whole = self._cluster.options.grace_ms
@@ -79,7 +79,7 @@ class Days:
         away = self._choose_absent(rng)
         how = self._take_offline(rng, away) if away else ""
         steps = [first_ms, total_ms - first_ms] if first_ms < total_ms else [total_ms]
-        self._after(rng.uniform(500.0, 6_000.0), lambda: self._rest(steps, away))
+        self._after(rng.uniform(500.0, 6_000.0), lambda: self._pause_clients(steps, away))
         names = ", ".join(f"n{number}" for number in away)
         return f"{total_ms // 1000} s in {len(steps)} steps, {f'{names} {how}' if away else 'all present'}"
 
@@ -137,14 +137,14 @@ class Days:
         generation = self._generation
         self._cluster.loop.after_ms(delay_ms, lambda: step() if generation == self._generation else None)
 
-    def _rest(self, steps: list[int], away: list[int]) -> None:
+    def _pause_clients(self, steps: list[int], away: list[int]) -> None:
         self.skipping = True
-        self._workload.rest()
-        self._await_quiet(steps, away, PATIENCE_POLLS, QUIET_MS // POLL_MS)
+        self._workload.pause_requests()
+        self._await_quiet(steps, away, POLLS_MAX, QUIET_MS // POLL_MS)
 
     def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
         """Wait until the clients have been idle for `quiet` polls, and only the absent nodes are down or paused."""
-        if polls and (not self._workload.quiet() or not self._other_nodes_are_running(away)):
+        if polls and (not self._workload.is_quiet() or not self._other_nodes_are_running(away)):
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
         elif polls and quiet:
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, quiet - 1))
@@ -157,7 +157,7 @@ class Days:
     def _other_nodes_are_running(self, away: Collection[int]) -> bool:
         now_us = self._cluster.loop.now_us
         return all(
-            machine.gone
+            machine.is_removed
             or (machine.held and not machine.up)
             or (machine.serves and machine.process and machine.process.paused_until_us <= now_us)
             for machine in self._cluster.machines.values()
@@ -176,23 +176,23 @@ class Days:
         # Long enough to collect tombstones without the absent nodes, if that were allowed.
         if self._cluster.layout.regions:
             pause_ms *= 4
-        self._after(pause_ms, (lambda: self._rest(left, away)) if left else lambda: self._bring_back(away))
+        self._after(pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._bring_back(away))
 
     def _bring_back(self, away: list[int]) -> None:
         """Bring back the absent nodes, as soon as their disks work."""
         machines = self._cluster.machines
-        if any(machines[number].disk.failing for number in away):
+        if any(machines[number].disk.is_failing for number in away):
             self._after(POLL_MS, lambda: self._bring_back(away))
             return
         self._end()
         for number in away:
             if machines[number].returns:
                 self._cluster.start(number)
-        if self._afterwards is not None:
+        if self._on_finished is not None:
             self.running = self.skipping = True
-            self._after(CALM_MS, self._end_calm)
+            self._after(FAULT_FREE_MS, self._end_fault_free_period)
 
-    def _end_calm(self) -> None:
+    def _end_fault_free_period(self) -> None:
         self._end()
-        assert self._afterwards is not None
-        self._afterwards()
+        assert self._on_finished is not None
+        self._on_finished()

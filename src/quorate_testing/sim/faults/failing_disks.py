@@ -31,7 +31,7 @@ class FailingDisks:
     """Injects disk failures. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: FaultContext) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._failures = 0
 
     def injectors(self) -> dict[str, Injector]:
@@ -39,16 +39,16 @@ class FailingDisks:
 
     def heal(self, number: int) -> None:
         """Repair this machine's disk, and end a process that has seen it fail."""
-        machine = self._scene.cluster.machines[number]
+        machine = self._fault_context.cluster.machines[number]
         machine.disk.repair()
-        if machine.broken and not machine.gone:
-            self._scene.cluster.kill(number)
+        if machine.broken and not machine.is_removed:
+            self._fault_context.cluster.kill(number)
 
     def _victim(self, fault: FaultInstance) -> Machine | None:
         """Return a running machine whose disk is not already failing."""
-        number = self._scene.victim(fault.rng)
-        machine = self._scene.cluster.machines.get(number)
-        if machine is None or machine.gone or machine.disk.failing or machine.broken or machine.disk.filled:
+        number = self._fault_context.victim(fault.rng)
+        machine = self._fault_context.cluster.machines.get(number)
+        if machine is None or machine.is_removed or machine.disk.is_failing or machine.broken or machine.disk.is_filled:
             return None
         return machine
 
@@ -64,18 +64,18 @@ class FailingDisks:
             return ""
 
         def fill() -> None:
-            if not machine.disk.failing:
+            if not machine.disk.is_failing:
                 machine.disk.fail_with(StorageError(NO_SPACE), WRITES, stored)
 
         if nearly:
             machine.disk.fill(free)
-            self._scene.cluster.on_disk_filled(machine)
+            self._fault_context.cluster.on_disk_filled(machine)
         if quite and nearly:
-            self._scene.later(quite_ms, fill)
+            self._fault_context.later(quite_ms, fill)
         elif quite:
             machine.disk.fill(0.0)
             fill()
-        self._scene.later(lasts_ms + quite_ms, lambda: self._end(machine, fault))
+        self._fault_context.later(lasts_ms + quite_ms, lambda: self._end(machine, fault))
         room = [f"{free:.1%}"] * nearly + ["nothing"] * quite
         return f"n{machine.number}, {', then '.join(room)} is free"
 
@@ -93,12 +93,12 @@ class FailingDisks:
         if machine is None:
             return ""
         machine.disk.fail_with(StorageError(why), operations, stored)
-        self._scene.later(lasts_ms, lambda: self._end(machine, fault))
+        self._fault_context.later(lasts_ms, lambda: self._end(machine, fault))
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
     def _end(self, machine: Machine, fault: FaultInstance) -> None:
         """Repair the disk, and restart its process if that has seen a failure."""
-        scene, number, rng = self._scene, machine.number, fault.rng
+        scene, number, rng = self._fault_context, machine.number, fault.rng
         machine.disk.repair()
         how = rng.choice(("stop", "kill", "power"))
         if machine.broken:
@@ -106,10 +106,10 @@ class FailingDisks:
                 scene.cluster.stop(number)
             elif how == "kill" or not scene.lose_power(number, fault):
                 scene.cluster.kill(number)
-        scene.note(fault, "disk mended", f"n{number}")
-        if not machine.up and not machine.held and not machine.gone:
+        scene.trace_action(fault, "disk mended", f"n{number}")
+        if not machine.up and not machine.held and not machine.is_removed:
             scene.later(rng.uniform(20.0, 2_000.0), lambda: self._start(machine))
 
     def _start(self, machine: Machine) -> None:
-        if not machine.up and not machine.held and not machine.gone:
-            self._scene.cluster.start(machine.number)
+        if not machine.up and not machine.held and not machine.is_removed:
+            self._fault_context.cluster.start(machine.number)

@@ -15,7 +15,7 @@ from quorate_testing.sim.faults.processes import ProcessFaults
 
 PAUSE_MS: Final = 100.0
 """The mean time from the end of one failover to the next."""
-LOOK_INTERVAL_MS: Final = 0.5
+POLL_INTERVAL_MS: Final = 0.5
 LAGS_MS: Final = (0.0, 30.0, 300.0)
 """How long one follower gets nothing from the leader beforehand. The longest lag spans checkpoints."""
 UNANSWERED_MS: Final = 30.0
@@ -26,18 +26,18 @@ KILLED_SHARE: Final = 0.2
 
 class Failovers:
     def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._cluster = scene.cluster
         self._processes = processes
         self._count = 0
 
     def schedule_next(self) -> None:
         self._count += 1
-        fault = self._scene.occurrence(f"l{self._count}")
+        fault = self._fault_context.occurrence(f"l{self._count}")
         if fault is None:
-            self._scene.later(PAUSE_MS, self.schedule_next)
+            self._fault_context.later(PAUSE_MS, self.schedule_next)
         else:
-            self._scene.later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
+            self._fault_context.later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
 
     def _writing_leaders(self) -> list[tuple[int, tuple[int, ...]]]:
         """(leader, voters) of each group with followers and an undecided write."""
@@ -51,14 +51,14 @@ class Failovers:
         ]
 
     def _await_write(self, fault: FaultInstance) -> None:
-        scene, rng, found = self._scene, fault.rng, self._writing_leaders()
+        scene, rng, found = self._fault_context, fault.rng, self._writing_leaders()
         if not found:
-            scene.later(LOOK_INTERVAL_MS, partial(self._await_write, fault))
+            scene.later(POLL_INTERVAL_MS, partial(self._await_write, fault))
             return
         leader, voters = rng.choice(found)
         followers = rng.sample([voter for voter in voters if voter != leader], len(voters) - 1)
         lag_ms, absence_ms = rng.choice(LAGS_MS), rng.choice(ABSENCES_MS) * rng.uniform(0.5, 1.5)
-        scene.note(fault, FAILOVER, f"n{leader} of {voters} in {lag_ms} ms, while n{followers[0]} lags")
+        scene.trace_action(fault, FAILOVER, f"n{leader} of {voters} in {lag_ms} ms, while n{followers[0]} lags")
         strike_ms = lag_ms + UNANSWERED_MS
         scene.block([(leader, followers[0])], strike_ms + absence_ms)
         scene.later(lag_ms, partial(scene.block, [(one, leader) for one in followers], UNANSWERED_MS + absence_ms))
@@ -66,7 +66,7 @@ class Failovers:
         scene.later(strike_ms + absence_ms, self.schedule_next)
 
     def _inject(self, fault: FaultInstance, leader: int, followers: list[int], absence_ms: float) -> None:
-        scene, cluster, rng = self._scene, self._cluster, fault.rng
+        scene, cluster, rng = self._fault_context, self._cluster, fault.rng
         scene.block([(leader, follower) for follower in followers], absence_ms)
         # These followers notice the failure immediately. The leader does not, and goes on.
         for follower in rng.sample(followers, 1 + rng.below(len(followers))):

@@ -20,7 +20,7 @@ class HardwareFaults:
     """Injects hardware faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: FaultContext) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._jumped_ms: dict[int, int] = {}
         """The offset of each member's wall clock, from jumps that have not been undone."""
 
@@ -29,28 +29,28 @@ class HardwareFaults:
 
     def heal(self, number: int) -> None:
         """Restore this machine's disk speed and clocks."""
-        self._scene.cluster.machines[number].disk.recover()
+        self._fault_context.cluster.machines[number].disk.recover()
         self._jump(number, -self._jumped_ms.get(number, 0))
 
     def _clock_jump(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        number = rng.choice(self._scene.cluster.present())
+        number = rng.choice(self._fault_context.cluster.present_machines())
         by_ms = rng.choice(CLOCK_JUMPS_MS) * (1 if rng.chance(0.5) else -1)
         self._jump(number, by_ms)
-        self._scene.later(rng.uniform(200.0, 10_000.0), lambda: self._jump(number, -by_ms))
+        self._fault_context.later(rng.uniform(200.0, 10_000.0), lambda: self._jump(number, -by_ms))
         return f"n{number} by {by_ms} ms"
 
     def _jump(self, number: int, by_ms: int) -> None:
         self._jumped_ms[number] = self._jumped_ms.get(number, 0) + by_ms
-        self._scene.cluster.jump(number, by_ms)
+        self._fault_context.cluster.jump(number, by_ms)
 
     def _slow_disk(self, fault: FaultInstance) -> str:
         """Slow down one disk, or all of them, as on shared storage."""
         rng = fault.rng
-        numbers = self._scene.cluster.present()
+        numbers = self._fault_context.cluster.present_machines()
         slow = numbers if rng.chance(0.4) else [rng.choice(numbers)]
         mean_ms = rng.choice((20.0, 200.0, 2_000.0))
-        disks = [self._scene.cluster.machines[number].disk for number in slow]
+        disks = [self._fault_context.cluster.machines[number].disk for number in slow]
         for disk in disks:
             disk.sync_mean_ms = mean_ms
 
@@ -58,14 +58,14 @@ class HardwareFaults:
             for disk in disks:
                 disk.recover()
 
-        self._scene.later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.later(rng.uniform(500.0, 8_000.0), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
 
     def _bit_flip(self, fault: FaultInstance) -> str:
         """Damage a record, a hint or a saved hash tree."""
-        rng, cluster = fault.rng, self._scene.cluster
+        rng, cluster = fault.rng, self._fault_context.cluster
         who, share, place, bit = rng.random(), rng.random(), rng.random(), rng.below(1 << 20)
-        numbers = cluster.present()
+        numbers = cluster.present_machines()
         saved = [number for number in numbers if self._saved_trees(number)] if share < 0.15 else []
         if saved:
             number = saved[int(who * len(saved))]
@@ -82,19 +82,21 @@ class HardwareFaults:
         stored_key = key if space == Space.DATA else split_hint_key(key)[1]
         if not self._may_damage(number, stored_key):
             return ""
-        self._scene.history.key_losses_us.setdefault(stored_key, []).append(cluster.loop.now_us)
+        self._fault_context.history.key_losses_us.setdefault(stored_key, []).append(cluster.loop.now_us)
         cluster.damage(number, key, bit, space)
         return f"n{number} {'the hint ' if space == Space.HINTS else ''}{key!r}"
 
     def _saved_trees(self, number: int) -> list[bytes]:
         """The keys of the trees' checkpoints and journal."""
-        return [key for key in self._scene.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)]
+        return [
+            key for key in self._fault_context.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)
+        ]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:
         """False for the last intact copy of an acknowledged write, and for a key's only replica."""
-        if all(len(side) == 1 for side in self._scene.cluster.rings.newest.placement(stored_key).sides):
+        if all(len(side) == 1 for side in self._fault_context.cluster.rings.newest.placement(stored_key).sides):
             return False
-        only_synced_data_counts = self._scene.only_synced_data_counts
-        return self._scene.can_lose(
+        only_synced_data_counts = self._fault_context.only_synced_data_counts
+        return self._fault_context.can_lose(
             number, wiped=True, others_may_lose_unsynced=only_synced_data_counts, only_key=stored_key
         )

@@ -22,7 +22,7 @@ class HostFaults:
     """Injects host faults. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._cluster = scene.cluster
         self._processes = processes
         self.ends_us = 0
@@ -51,7 +51,7 @@ class HostFaults:
     def _cut_power(self, victims: list[int], fault: FaultInstance, first_stays_off: bool) -> str:
         """Cut the victims' power, unless a store is bootstrapping: a power cut on top of a lost disk needs an
         operator."""
-        scene, cluster = self._scene, self._cluster
+        scene, cluster = self._fault_context, self._cluster
         if cluster.bootstrap() or not all(map(cluster.remembers, cluster.awaited())):
             return ""
         victims = [victim for victim in victims if cluster.machines[victim].up]
@@ -78,7 +78,7 @@ class HostFaults:
                     self._processes.pause_for(worker, process, 0.8 * period_ms)
 
         for period in range(periods):
-            self._scene.later(period * period_ms, pause)
+            self._fault_context.later(period * period_ms, pause)
         self._lasts(periods * period_ms)
         return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
 
@@ -87,26 +87,30 @@ class HostFaults:
         workers, cut_ms = self._any_host(fault), fault.rng.uniform(100.0, 4_000.0)
         if not workers:
             return ""
-        others = [number for number in self._cluster.present() if number not in workers]
-        self._scene.block([pair for a in workers for b in others for pair in ((a, b), (b, a))], cut_ms)
-        self._scene.later(cut_ms, partial(self._lose_disks, workers, fault))
+        others = [number for number in self._cluster.present_machines() if number not in workers]
+        self._fault_context.block([pair for a in workers for b in others for pair in ((a, b), (b, a))], cut_ms)
+        self._fault_context.later(cut_ms, partial(self._lose_disks, workers, fault))
         return f"{workers} are cut off for {cut_ms:.0f} ms"
 
     def _lose_disks(self, workers: list[int], fault: FaultInstance) -> None:
-        scene = self._scene
+        scene = self._fault_context
         if not all(self._cluster.machines[worker].up for worker in workers) or not scene.can_lose_host(workers):
             scene.withheld(fault, "loss of disks", f"the others cannot do without {workers}")
             return
         for worker in workers:
             self._processes.lose_disk(worker, fault.rng)
-        scene.note(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
+        scene.trace_action(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
 
     def _any_host(self, fault: FaultInstance) -> list[int]:
         """Return the workers of a random host with a running process. Empty if there is none."""
-        machines, victim = self._cluster.machines, self._scene.victim(fault.rng)
-        if not victim or machines[victim].gone:
+        machines, victim = self._cluster.machines, self._fault_context.victim(fault.rng)
+        if not victim or machines[victim].is_removed:
             return []
-        return [number for number in self._cluster.present() if machines[number].own.host == machines[victim].own.host]
+        return [
+            number
+            for number in self._cluster.present_machines()
+            if machines[number].own.host == machines[victim].own.host
+        ]
 
     def _lasts(self, duration_ms: float) -> None:
         self.ends_us = max(self.ends_us, self._cluster.loop.now_us + int(1000 * duration_ms))

@@ -10,7 +10,7 @@ class LinkFaults:
     """Injects link faults. Each injector returns a description of its fault."""
 
     def __init__(self, scene: FaultContext) -> None:
-        self._scene = scene
+        self._fault_context = scene
 
     def injectors(self) -> dict[str, Injector]:
         found: dict[str, Injector] = {
@@ -27,26 +27,26 @@ class LinkFaults:
             "bridge": self._bridge,
             "flap": self._flap,
         }
-        return {kind: self._unless_alone(inject) for kind, inject in found.items()}
+        return {kind: self._unless_single_node(inject) for kind, inject in found.items()}
 
-    def _unless_alone(self, inject: Injector) -> Injector:
+    def _unless_single_node(self, inject: Injector) -> Injector:
         """Skip the fault while the cluster has only one node, and so no links."""
-        return lambda fault: inject(fault) if len(self._scene.cluster.present()) > 1 else ""
+        return lambda fault: inject(fault) if len(self._fault_context.cluster.present_machines()) > 1 else ""
 
     def heal(self) -> None:
         """Unblock all links, and reset their delay and loss."""
-        network = self._scene.cluster.network
+        network = self._fault_context.cluster.network
         for (source, target), link in network.links.items():
             if link.blocked:
                 network.unblock(source, target)
             link.recover()
 
     def _block(self, pairs: list[tuple[int, int]], rng: SeededRng, for_ms: float | None = None) -> None:
-        self._scene.block(pairs, rng.uniform(50.0, 6_000.0) if for_ms is None else for_ms)
+        self._fault_context.block(pairs, rng.uniform(50.0, 6_000.0) if for_ms is None else for_ms)
 
     def _partition(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        numbers = self._scene.cluster.present()
+        numbers = self._fault_context.cluster.present_machines()
         side = sorted(rng.sample(numbers, 1 + rng.below(len(numbers) - 1)))
         other = [number for number in numbers if number not in side]
         self._block([pair for a in side for b in other for pair in ((a, b), (b, a))], rng)
@@ -54,7 +54,7 @@ class LinkFaults:
 
     def _isolate(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        numbers = self._scene.cluster.present()
+        numbers = self._fault_context.cluster.present_machines()
         alone = rng.choice(numbers)
         outgoing = rng.chance(0.7)
         incoming = not outgoing or rng.chance(0.7)
@@ -65,14 +65,16 @@ class LinkFaults:
 
     def _one_way(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        source, target = rng.sample(self._scene.cluster.present(), 2)
+        source, target = rng.sample(self._fault_context.cluster.present_machines(), 2)
         self._block([(source, target)], rng)
         return f"n{source} ↛ n{target}"
 
     def _ring(self, fault: FaultInstance) -> str:
         """Let each node reach only two neighbours, so that no two nodes see the same part of the cluster."""
         rng = fault.rng
-        circle = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
+        circle = rng.sample(
+            self._fault_context.cluster.present_machines(), len(self._fault_context.cluster.present_machines())
+        )
         size = len(circle)
         apart = [(a, b) for a in range(size) for b in range(size) if (a - b) % size not in (0, 1, size - 1)]
         self._block([(circle[a], circle[b]) for a, b in apart], rng)
@@ -81,7 +83,9 @@ class LinkFaults:
     def _bridge(self, fault: FaultInstance) -> str:
         """Split the cluster into two halves, except for one node that reaches both."""
         rng = fault.rng
-        numbers = rng.sample(self._scene.cluster.present(), len(self._scene.cluster.present()))
+        numbers = rng.sample(
+            self._fault_context.cluster.present_machines(), len(self._fault_context.cluster.present_machines())
+        )
         bridge, rest = numbers[0], numbers[1:]
         side, other = rest[: len(rest) // 2], rest[len(rest) // 2 :]
         self._block([pair for a in side for b in other for pair in ((a, b), (b, a))], rng)
@@ -90,11 +94,11 @@ class LinkFaults:
     def _flap(self, fault: FaultInstance) -> str:
         """Repeatedly block and unblock one link, or all links of one node."""
         rng = fault.rng
-        first, second = rng.sample(self._scene.cluster.present(), 2)
+        first, second = rng.sample(self._fault_context.cluster.present_machines(), 2)
         whole = rng.chance(0.4)
         pairs = [
             pair
-            for pair in self._scene.cluster.network.links
+            for pair in self._fault_context.cluster.network.links
             if (first in pair if whole else set(pair) == {first, second})
         ]
         times = 2 + rng.below(12)
@@ -102,20 +106,20 @@ class LinkFaults:
         def again(left: int) -> None:
             self._block(pairs, rng, rng.choice((50.0, 500.0, 3_000.0)) * rng.random())
             if left:
-                self._scene.later(rng.uniform(50.0, 3_000.0), lambda: again(left - 1))
+                self._fault_context.later(rng.uniform(50.0, 3_000.0), lambda: again(left - 1))
 
         again(times)
         return f"n{first} {'and all others' if whole else f'and n{second}'}, {times} times"
 
     def _reset(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        first, second = rng.sample(self._scene.cluster.present(), 2)
-        self._scene.cluster.network.reset(first, second)
+        first, second = rng.sample(self._fault_context.cluster.present_machines(), 2)
+        self._fault_context.cluster.network.reset(first, second)
         return f"n{first}, n{second}"
 
     def _degrade(self, rng: SeededRng, pairs: list[tuple[int, int]], **condition: float) -> None:
         """Set attributes of these links for a while."""
-        links = [self._scene.cluster.network.links[pair] for pair in pairs]
+        links = [self._fault_context.cluster.network.links[pair] for pair in pairs]
         for link in links:
             for name, value in condition.items():
                 setattr(link, name, value)
@@ -124,36 +128,38 @@ class LinkFaults:
             for link in links:
                 link.recover()
 
-        self._scene.later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.later(rng.uniform(500.0, 8_000.0), recover)
 
     def _slow_link(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        source, target = rng.sample(self._scene.cluster.present(), 2)
+        source, target = rng.sample(self._fault_context.cluster.present_machines(), 2)
         mean_ms = rng.choice((5.0, 50.0, 400.0))
         self._degrade(rng, [(source, target)], delay_mean_ms=mean_ms)
         return f"n{source} → n{target}, {mean_ms} ms"
 
     def _slow_node(self, fault: FaultInstance) -> str:
         rng = fault.rng
-        slow = rng.choice(self._scene.cluster.present())
+        slow = rng.choice(self._fault_context.cluster.present_machines())
         mean_ms = rng.choice((5.0, 50.0, 400.0))
-        self._degrade(rng, [pair for pair in self._scene.cluster.network.links if slow in pair], delay_mean_ms=mean_ms)
+        self._degrade(
+            rng, [pair for pair in self._fault_context.cluster.network.links if slow in pair], delay_mean_ms=mean_ms
+        )
         return f"n{slow}, {mean_ms} ms"
 
     def _loss(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.01, 0.1, 0.5))
-        self._degrade(rng, list(self._scene.cluster.network.links), loss=share)
+        self._degrade(rng, list(self._fault_context.cluster.network.links), loss=share)
         return f"{share:.0%} of all frames"
 
     def _duplication(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.02, 0.2))
-        self._degrade(rng, list(self._scene.cluster.network.links), duplication=share)
+        self._degrade(rng, list(self._fault_context.cluster.network.links), duplication=share)
         return f"{share:.0%} of all frames"
 
     def _reordering(self, fault: FaultInstance) -> str:
         rng = fault.rng
         share = rng.choice((0.05, 0.5))
-        self._degrade(rng, list(self._scene.cluster.network.links), reordering=share, delay_mean_ms=5.0)
+        self._degrade(rng, list(self._fault_context.cluster.network.links), reordering=share, delay_mean_ms=5.0)
         return f"{share:.0%} of all frames"

@@ -41,7 +41,7 @@ from quorate_testing.sim.registers.metadata import PLANS, OperatorLog
 
 MEMBERS_MIN = 3
 MEMBERS_MAX = 7
-BUCKET_SPARE = b"spare"
+BUCKET_UNUSED = b"spare"
 """A bucket without writes, whose settings the operator changes."""
 LIFETIME = "the lifetime of what is in the spare bucket"
 RETRY_MS = 1_500.0
@@ -89,7 +89,7 @@ class MembershipChanges:
         self._faults = faults
         self._streams = streams
         self._rng = rng = streams.stream("changes")
-        self._named = 0
+        self._names_given = 0
         """Number of actions that have been named so far."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         self._crashes = rng.chance(0.7)
@@ -106,9 +106,9 @@ class MembershipChanges:
         self._candidates = Candidates(cluster.layout)
         self._kinds: dict[str, str] = {}
         """The kind of change that each plan makes."""
-        self._lost = 0
+        self._lost_member = 0
         """The member that was permanently killed and is not yet removed, or 0."""
-        self._destroyed: list[int] = []
+        self._destroyed_members: list[int] = []
         """All members that were permanently killed."""
         self.log = OperatorLog({LIFETIME: 0})
         self._orders: dict[str, int] = {}
@@ -131,25 +131,25 @@ class MembershipChanges:
         self._running = False
         self._cluster.network.on_deliver = None
 
-    def settled(self) -> bool:
+    def is_settled(self) -> bool:
         """True if no plan is in progress, no member awaits removal, and no proposed ring can still be decided."""
-        if self._cluster.ring.transition is not None or self._lost:
+        if self._cluster.ring.transition is not None or self._lost_member:
             return False
         nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
-        return not any(node is None or _deciding(node) for node in nodes)
+        return not any(node is None or _is_deciding(node) for node in nodes)
 
     def _schedule(self) -> None:
-        self._after(self._rng.exponential(self._mean_interval_ms), self._act)
+        self._after(self._rng.exponential(self._mean_interval_ms), self._run_random_action)
 
     def _after(self, delay_ms: float, step: Callable[[], None]) -> None:
         self._cluster.loop.after_ms(delay_ms, step)
 
-    def _act(self) -> None:
+    def _run_random_action(self) -> None:
         if not self._running:
             return
         self._schedule()
-        self._named += 1
-        fault = self._faults.scene.occurrence(f"m{self._named}")
+        self._names_given += 1
+        fault = self._faults.scene.occurrence(f"m{self._names_given}")
         if fault is None or self._faults.skipping:
             return
         rng = fault.rng
@@ -170,7 +170,7 @@ class MembershipChanges:
     def _change(self, fault: FaultInstance, kind: str) -> None:
         """Request a plan from a random node, and start it there."""
         rng, ring = fault.rng, self._cluster.ring
-        members = [member for member in ring.members if member.number != self._lost]
+        members = [member for member in ring.members if member.number != self._lost_member]
         size = len(ring.members)
         if size < MEMBERS_MIN:
             kind = "join"
@@ -193,14 +193,14 @@ class MembershipChanges:
     def _change_regions(self, fault: FaultInstance) -> None:
         """Add or remove a whole region."""
         chosen = region_plan(fault.rng, self._cluster, self._candidates, self._faults.scene.promised)
-        if chosen is None or self._lost or self._cluster.copies.leaving:
+        if chosen is None or self._lost_member or self._cluster.copies.leaving:
             self._count("region", "withheld")
         else:
             self._begin(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
 
     def _may_leave(self, number: int) -> bool:
         """True if every acknowledged write would survive without this member."""
-        busy = self._lost or self._cluster.copies.leaving
+        busy = self._lost_member or self._cluster.copies.leaving
         return not busy and self._faults.scene.can_lose_disk(number)
 
     def _may_forget(self, number: int) -> bool:
@@ -210,7 +210,9 @@ class MembershipChanges:
         if transition is not None:
             sides = [[m.number for m in side.members] for side in (transition.before, transition.after)]
         for side in sides:
-            left = [voter for voter in side if voter not in (number, self._lost) and self._cluster.remembers(voter)]
+            left = [
+                voter for voter in side if voter not in (number, self._lost_member) and self._cluster.remembers(voter)
+            ]
             if number in side and len(left) < len(side) // 2 + 1:
                 return False
         return True
@@ -237,25 +239,25 @@ class MembershipChanges:
         order = self._orders.get(plan, -1)
         first = order < 0
         if first:
-            order = self._orders[plan] = log.invoked(PLANS, plan, loop.now_us, by=fault.name, moves=moves)
+            order = self._orders[plan] = log.record_request(PLANS, plan, loop.now_us, by=fault.name, moves=moves)
         else:
-            log.repeated(order)
+            log.record_retry(order)
         copies.leaving.update(dict.fromkeys(leaving, True))
 
         def replied(reply: Admin | Failure) -> None:
             if first:
-                log.answered(order, reply, loop.now_us)
+                log.record_reply(order, reply, loop.now_us)
             if isinstance(reply, Admin):
                 self._count(kind, "decided")
                 return
             self._count(kind, {"caller": "refused", "unknown": "outcome unknown"}.get(reply.kind, "unavailable"))
             for number in leaving if reply.kind != "unknown" else ():
-                if number != self._lost:
+                if number != self._lost_member:
                     copies.leaving.pop(number, None)
             if change.stopped and self._advises_force(reply, change.node):
                 self._force(fault, change)
 
-        self._faults.scene.note(
+        self._faults.scene.trace_action(
             fault,
             "membership",
             f"{kind} {change.node or change.region}{f' by {change.by}' if change.by else ''} at n{number}, {plan}",
@@ -266,7 +268,7 @@ class MembershipChanges:
     def _any_ready_node(self, fault: FaultInstance) -> tuple[int, Node | None]:
         """Return a random node that accepts requests."""
         machines = self._cluster.machines
-        ready = [number for number, machine in machines.items() if machine.ready and not machine.gone]
+        ready = [number for number, machine in machines.items() if machine.ready and not machine.is_removed]
         if not ready:
             return 0, None
         number = fault.rng.choice(ready)
@@ -280,7 +282,7 @@ class MembershipChanges:
         def replied(reply: Admin | Failure) -> None:
             self._count("abort", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
-        self._faults.scene.note(fault, "membership", "abort")
+        self._faults.scene.trace_action(fault, "membership", "abort")
         node.abort(replied)
 
     def _property(self, fault: FaultInstance) -> None:
@@ -288,14 +290,14 @@ class MembershipChanges:
         if node is not None:
             self._lifetime_s += 1  # Each value is unique, so it identifies its order.
             log, cluster = self.log, self._cluster
-            order = log.invoked(LIFETIME, self._lifetime_s, cluster.loop.now_us, by=fault.name)
+            order = log.record_request(LIFETIME, self._lifetime_s, cluster.loop.now_us, by=fault.name)
 
             def replied(reply: Admin | Failure) -> None:
-                log.answered(order, reply, cluster.loop.now_us)
+                log.record_reply(order, reply, cluster.loop.now_us)
                 self._count("property", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
-            self._faults.scene.note(fault, "membership", "a bucket's property changes")
-            node.set_bucket(BUCKET_SPARE, {"ttl": str(self._lifetime_s)}, replied)
+            self._faults.scene.trace_action(fault, "membership", "a bucket's property changes")
+            node.set_bucket(BUCKET_UNUSED, {"ttl": str(self._lifetime_s)}, replied)
 
     # --- members that die permanently, move, or return ---
 
@@ -308,13 +310,13 @@ class MembershipChanges:
         machine = self._cluster.machines.get(victim)
         if machine is None or not self._may_leave(victim):
             return
-        self._lost = victim
-        self._destroyed.append(victim)
-        self._cluster.copies.leaving[victim] = machine.gone = True
+        self._lost_member = victim
+        self._destroyed_members.append(victim)
+        self._cluster.copies.leaving[victim] = machine.is_removed = True
         if machine.up:
             self._cluster.kill(victim)
         self._count("stopped", "killed")
-        self._faults.scene.note(fault, "membership", f"n{victim} has stopped for good")
+        self._faults.scene.trace_action(fault, "membership", f"n{victim} has stopped for good")
         self._after(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
     def _remove_lost(self, fault: FaultInstance, victim: int) -> None:
@@ -347,13 +349,13 @@ class MembershipChanges:
     def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
         """Follow a refusal's advice. After a blackout, too few members may be able to vote without the lost one."""
         number, node = self._any_ready_node(fault)
-        if node is None or not self._lost:
+        if node is None or not self._lost_member:
             return
 
         def replied(reply: Admin | Failure) -> None:
             self._count("stopped", "forced" if isinstance(reply, Admin) else "force refused")
 
-        self._faults.scene.note(fault, "membership", f"force --lost {change.node} at n{number}")
+        self._faults.scene.trace_action(fault, "membership", f"force --lost {change.node} at n{number}")
         node.force([change.node], replied, remedy=change.remedy)
 
     def _move(self, fault: FaultInstance) -> None:
@@ -361,18 +363,18 @@ class MembershipChanges:
         cluster = self._cluster
         number = fault.rng.choice(cluster.awaited())
         machine = cluster.machines.get(number)
-        if machine is None or not machine.up or machine.gone:
+        if machine is None or not machine.up or machine.is_removed:
             return
         port = 10_000 + fault.rng.below(20_000)
         machine.own = msgspec.structs.replace(
             machine.own, peer_address=f"127.0.0.1:{port}", client_address=f"127.0.0.1:{port + 1}"
         )
         self._count("move", "restarted")
-        self._faults.scene.note(fault, "membership", f"n{number} moves to port {port}")
+        self._faults.scene.trace_action(fault, "membership", f"n{number} moves to port {port}")
         cluster.stop(number)
         cluster.start(number)
 
-    def moved(self) -> list[int]:
+    def moved_members(self) -> list[int]:
         """Return the members whose address differs from that in the newest ring."""
         machines, members = self._cluster.machines, self._cluster.ring.members
         return [one.number for one in members if _addresses(one) != _addresses(machines[one.number].own)]
@@ -383,7 +385,7 @@ class MembershipChanges:
         gone = [one.number for one in cluster.ring.departed if one.number in cluster.machines]
         # A member that was declared lost must stay down until all nodes know of its removal.
         if not self._all_use_newest_ring():
-            gone = [number for number in gone if number not in self._destroyed]
+            gone = [number for number in gone if number not in self._destroyed_members]
         if not gone:
             return
         number = fault.rng.choice(gone)
@@ -391,7 +393,7 @@ class MembershipChanges:
             cluster.kill(number)
             self._count("revive", "killed while it left")
         self._count("revive", "started")
-        self._faults.scene.note(fault, "membership", f"n{number}, which was removed, is started again")
+        self._faults.scene.trace_action(fault, "membership", f"n{number}, which was removed, is started again")
         self._after(fault.rng.uniform(0.0, 1_000.0), lambda: self._start_removed(fault, number))
 
     def _start_removed(self, fault: FaultInstance, number: int) -> None:
@@ -423,7 +425,7 @@ class MembershipChanges:
         """Handle the first adoption of a new ring by any node."""
         cluster, now = self._cluster, _membership_plan(ring.transition)
         before = _membership_plan(before)
-        properties: dict[str, Value] = {LIFETIME: cluster.rings.newest.metadata.buckets.properties(BUCKET_SPARE).ttl}
+        properties: dict[str, Value] = {LIFETIME: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl}
         self.log.newest(now.plan if now is not None else None, properties, cluster.loop.now_us)
         if before is not None and now is None:
             finished = [member.number for member in ring.members] == [m.number for m in before.after.members]
@@ -438,12 +440,12 @@ class MembershipChanges:
                 self._start_new_member(member)
         if now is None:
             for number, machine in cluster.machines.items():
-                if number not in members and number not in cluster.copies.gone:
-                    machine.gone = cluster.copies.gone[number] = True
-                    machine.owes = all(member.region != machine.own.region for member in ring.members)
+                if number not in members and number not in cluster.copies.removed_members:
+                    machine.is_removed = cluster.copies.removed_members[number] = True
+                    machine.left_with_data = all(member.region != machine.own.region for member in ring.members)
                     self.removals += 1
-                    self._lost = 0 if number == self._lost else self._lost
-            cluster.copies.leaving = {self._lost: True} if self._lost else {}
+                    self._lost_member = 0 if number == self._lost_member else self._lost_member
+            cluster.copies.leaving = {self._lost_member: True} if self._lost_member else {}
 
     def _start_new_member(self, member: Member) -> None:
         """Start the node of a candidate that a decided ring contains, immediately or after a delay."""
@@ -455,7 +457,7 @@ class MembershipChanges:
 
         def start() -> None:
             machine = cluster.machines[member.number]
-            if not machine.up and not machine.gone:
+            if not machine.up and not machine.is_removed:
                 cluster.start(member.number)
                 if fault is not None and self._running and self._crashes and fault.rng.chance(0.3):
                     how = fault.rng.choice(("kill", "power", "wipe"))
@@ -512,16 +514,16 @@ class MembershipChanges:
 
     def _inject(self, fault: FaultInstance, number: int, how: str) -> None:
         if self._running:
-            self._faults.processes.hit(number, how, fault)
+            self._faults.processes.inject_at(number, how, fault)
 
     def _count(self, kind: str, outcome: str) -> None:
         name = f"membership: {kind} {outcome}"
         self.counts[name] = self.counts.get(name, 0) + 1
 
 
-def _deciding(node: Node) -> bool:
+def _is_deciding(node: Node) -> bool:
     decisions = node.ring_service.decisions
-    return node.rings.chain.unfinished is not None or decisions.deciding
+    return node.rings.chain.undecided_ring is not None or decisions.is_deciding
 
 
 def _membership_plan(transition: Transition | None) -> Transition | None:

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate_testing.sim.base.fault_kinds import ALL_SET_BACK, DETACHED, MEMBERSHIP, SET_BACK
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
-from quorate_testing.sim.machine.disk import GONE, DiskSnapshot
+from quorate_testing.sim.machine.disk import DIRECTORY_MISSING, DiskSnapshot
 from quorate_testing.sim.observers.observer import known_clock
 
 
@@ -28,61 +28,61 @@ class OlderDisks:
     """Rolls disks back. Each injector returns a description of its fault, or "" if it did nothing."""
 
     def __init__(self, scene: FaultContext) -> None:
-        self._scene = scene
+        self._fault_context = scene
 
     def injectors(self) -> dict[str, Injector]:
         return {SET_BACK: self._set_back, ALL_SET_BACK: self._all_set_back, DETACHED: self._detach}
 
     def heal(self, number: int) -> None:
         """Reattach this machine's volume, and end the process that lost it."""
-        machine = self._scene.cluster.machines[number]
-        if machine.disk.detached and machine.up and not machine.gone:
-            self._scene.cluster.kill(number)
+        machine = self._fault_context.cluster.machines[number]
+        if machine.disk.detached and machine.up and not machine.is_removed:
+            self._fault_context.cluster.kill(number)
         machine.disk.detached = False
 
     def _start(self, number: int) -> None:
-        machine = self._scene.cluster.machines[number]
-        if not machine.up and not machine.held and not machine.gone:
-            self._scene.cluster.start(number)
+        machine = self._fault_context.cluster.machines[number]
+        if not machine.up and not machine.held and not machine.is_removed:
+            self._fault_context.cluster.start(number)
 
     def _set_back(self, fault: FaultInstance) -> str:
-        rng, cluster = fault.rng, self._scene.cluster
+        rng, cluster = fault.rng, self._fault_context.cluster
         after_ms, away_ms = rng.uniform(50.0, 8_000.0), rng.uniform(20.0, 2_000.0)
-        stopped, restarted = rng.chance(0.5), rng.chance(0.5) and MEMBERSHIP not in self._scene.enabled
-        number = self._scene.victim(rng)
+        stopped, restarted = rng.chance(0.5), rng.chance(0.5) and MEMBERSHIP not in self._fault_context.enabled
+        number = self._fault_context.victim(rng)
         if not number:
             return ""
         if stopped:
             cluster.stop(number)
-        picture, days_ms = cluster.machines[number].disk.picture(), cluster.days_ms
+        picture, days_ms = cluster.machines[number].disk.take_snapshot(), cluster.days_ms
         if stopped:
             self._start(number)
 
         def restore() -> None:
             machine = cluster.machines[number]
             if (
-                machine.gone
-                or machine.disk.failing
+                machine.is_removed
+                or machine.disk.is_failing
                 or days_ms != cluster.days_ms
-                or not self._scene.can_lose_disk(number)
+                or not self._fault_context.can_lose_disk(number)
             ):
-                self._scene.withheld(fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else")
+                self._fault_context.withheld(fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else")
                 return
             # While a member is away, the operator must declare the restore. The node then acts as if it had noticed.
-            is_declared = bool(self._scene.register_names) and not cluster.whole()
+            is_declared = bool(self._fault_context.register_names) and not cluster.whole()
             self._restore(number, picture, restarted and not is_declared)
-            self._scene.note(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
-            self._scene.later(away_ms, lambda: self._start(number))
+            self._fault_context.trace_action(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
+            self._fault_context.later(away_ms, lambda: self._start(number))
 
-        self._scene.later(after_ms, restore)
+        self._fault_context.later(after_ms, restore)
         return f"a {'copy' if stopped else 'snapshot'} of n{number}"
 
     def _restore(self, number: int, picture: DiskSnapshot, restarted: bool = False) -> None:
-        self._scene.history.losses_us.append(self._scene.cluster.loop.now_us)
-        self._scene.cluster.set_back(number, picture, restarted)
+        self._fault_context.history.losses_us.append(self._fault_context.cluster.loop.now_us)
+        self._fault_context.cluster.set_back(number, picture, restarted)
 
     def _all_set_back(self, fault: FaultInstance) -> str:
-        rng, cluster = fault.rng, self._scene.cluster
+        rng, cluster = fault.rng, self._fault_context.cluster
         step_ms, away_ms = rng.uniform(5.0, 300.0), rng.uniform(20.0, 2_000.0)
         if not cluster.whole():
             return ""
@@ -92,28 +92,28 @@ class OlderDisks:
 
         def take() -> None:
             number = numbers[len(pictures)]
-            pictures[number] = cluster.machines[number].disk.picture()
+            pictures[number] = cluster.machines[number].disk.take_snapshot()
             if len(pictures) < len(numbers):
-                self._scene.later(step_ms, take)
+                self._fault_context.later(step_ms, take)
                 return
             ring = cluster.ring
             as_before = (days_ms, version, None) == (cluster.days_ms, ring.version, ring.transition)
             if not as_before or not cluster.whole() or not self._snapshots_hold_all_writes(pictures):
-                self._scene.withheld(fault, ALL_SET_BACK, "the snapshots do not hold all that is acknowledged")
+                self._fault_context.withheld(fault, ALL_SET_BACK, "the snapshots do not hold all that is acknowledged")
                 return
             for restored, picture in pictures.items():
                 self._restore(restored, picture)
-                self._scene.later(away_ms * rng.random(), lambda n=restored: self._start(n))  # type: ignore[misc]
-            self._scene.note(fault, "restored", f"all, to snapshots taken {step_ms:.0f} ms apart")
+                self._fault_context.later(away_ms * rng.random(), lambda n=restored: self._start(n))  # type: ignore[misc]
+            self._fault_context.trace_action(fault, "restored", f"all, to snapshots taken {step_ms:.0f} ms apart")
 
         take()
         return f"snapshots of {numbers}"
 
     def _snapshots_hold_all_writes(self, pictures: dict[int, DiskSnapshot]) -> bool:
         """True if every acknowledged event is in a replica's record in one of the snapshots."""
-        if self._scene.register_names:
+        if self._fault_context.register_names:
             return False  # Without a majority that has the newer state, the rollback cannot be detected.
-        for key, acked in self._scene.promised().items():
+        for key, acked in self._fault_context.promised().items():
             known: VersionVector = {}
             for picture in pictures.values():
                 known = join(known, known_clock(key, picture.values[Space.DATA].get(key)))
@@ -122,31 +122,36 @@ class OlderDisks:
         return True
 
     def _detach(self, fault: FaultInstance) -> str:
-        rng, cluster = fault.rng, self._scene.cluster
+        rng, cluster = fault.rng, self._fault_context.cluster
         lasts_ms, away_ms, moved = rng.uniform(500.0, 9_000.0), rng.uniform(20.0, 2_000.0), rng.chance(0.5)
-        number = self._scene.victim(rng)
+        number = self._fault_context.victim(rng)
         machine = cluster.machines.get(number)
-        if machine is None or machine.disk.failing or machine.disk.detached or not self._scene.can_lose_disk(number):
+        if (
+            machine is None
+            or machine.disk.is_failing
+            or machine.disk.detached
+            or not self._fault_context.can_lose_disk(number)
+        ):
             return ""
-        picture, days_ms, incarnation = machine.disk.picture(), cluster.days_ms, machine.incarnations
+        picture, days_ms, incarnation = machine.disk.take_snapshot(), cluster.days_ms, machine.incarnations
         machine.disk.detached = True
         leaving = number in cluster.copies.leaving
         cluster.copies.leaving[number] = True  # Other faults must not rely on this member's copies.
-        cluster.on_disk_failed(machine, StorageError(GONE))
+        cluster.on_disk_failed(machine, StorageError(DIRECTORY_MISSING))
 
         def attach() -> None:
             lost = not moved and days_ms == cluster.days_ms and machine.incarnations == incarnation
             machine.disk.detached = False
             if not leaving:
                 cluster.copies.leaving.pop(number, None)
-            if machine.gone:
+            if machine.is_removed:
                 return
-            if lost and self._scene.can_lose_disk(number):
+            if lost and self._fault_context.can_lose_disk(number):
                 self._restore(number, picture)
             elif machine.up:
                 cluster.kill(number)
-            self._scene.note(fault, "attached", f"n{number}")
-            self._scene.later(away_ms, lambda: self._start(number))
+            self._fault_context.trace_action(fault, "attached", f"n{number}")
+            self._fault_context.later(away_ms, lambda: self._start(number))
 
-        self._scene.later(lasts_ms, attach)
+        self._fault_context.later(lasts_ms, attach)
         return f"n{number}"

@@ -16,7 +16,7 @@ class RegionFaults:
     """Injects region faults. Each injector returns a description of its fault, or "" if only one region is left."""
 
     def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._processes = processes
 
     def injectors(self) -> dict[str, Injector]:
@@ -24,8 +24,8 @@ class RegionFaults:
 
     def _choose(self, fault: FaultInstance) -> tuple[str, list[int], list[int]]:
         """Return a random region, its members, and all other members."""
-        cluster = self._scene.cluster
-        region_of = {number: cluster.machines[number].own.region for number in cluster.present()}
+        cluster = self._fault_context.cluster
+        region_of = {number: cluster.machines[number].own.region for number in cluster.present_machines()}
         region = fault.rng.choice(list(dict.fromkeys(region_of.values())))
         inside = [number for number, found in region_of.items() if found == region]
         return region, inside, [number for number in region_of if number not in inside]
@@ -39,16 +39,16 @@ class RegionFaults:
             return ""
         pairs = [(a, b) for a in inside for b in others if ways != "in"]
         pairs += [(b, a) for a in inside for b in others if ways != "out"]
-        self._scene.block(pairs, for_ms)
+        self._fault_context.block(pairs, for_ms)
         return f"{region}, {ways}, for {for_ms:.0f} ms"
 
     def _down(self, fault: FaultInstance) -> str:
         """Kill all members of a region at the same moment, or cut their power."""
         region, inside, others = self._choose(fault)
         how = fault.rng.choice(("power", "kill"))
-        victims = [number for number in inside if self._scene.cluster.machines[number].up]
+        victims = [number for number in inside if self._fault_context.cluster.machines[number].up]
         if not others or not victims:
             return ""
         for victim in victims:
-            self._processes.hit(victim, how, fault)
+            self._processes.inject_at(victim, how, fault)
         return f"{region}, by {how}"

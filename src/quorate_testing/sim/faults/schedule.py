@@ -22,7 +22,7 @@ from quorate_testing.sim.base.trace import Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.bad_blocks import BadBlocks
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
-from quorate_testing.sim.faults.days import Clients, Days
+from quorate_testing.sim.faults.days import Clients, DaySkipper
 from quorate_testing.sim.faults.failing_disks import FailingDisks
 from quorate_testing.sim.faults.failovers import Failovers
 from quorate_testing.sim.faults.hardware import HardwareFaults
@@ -47,16 +47,16 @@ class Faults:
         skipped: tuple[str, ...] = (),
     ) -> None:
         """The seed chooses among `kinds`, unless there is only one. `skipped` has the names of faults to leave out."""
-        self.scene = scene = FaultContext(cluster, workload.stakes(), streams, trace, skipped)
+        self.scene = scene = FaultContext(cluster, workload.workload_data(), streams, trace, skipped)
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)
-        self._named = {"f": 0, "d": 0}
+        self._names_given = {"f": 0, "d": 0}
         """Number of faults so far, by the first letter of their names."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else REGION_KINDS))
         self._drawn = [kind for kind in self.enabled if kind not in others]
-        self._days = Days(cluster, workload)
+        self._days = DaySkipper(cluster, workload)
         self.processes = ProcessFaults(scene)
         self._links = LinkFaults(scene)
         self._hardware = HardwareFaults(scene)
@@ -92,7 +92,7 @@ class Faults:
         """End all faults: repair links, disks and clocks, and start every machine."""
         scene = self.scene
         scene.running = False
-        scene.note(None, "heal", "all links, disks and clocks are healthy")
+        scene.trace_action(None, "heal", "all links, disks and clocks are healthy")
         self._days.abandon()
         self._links.heal()
         for number, machine in scene.cluster.machines.items():
@@ -120,13 +120,13 @@ class Faults:
 
     def _occur(self, letter: str, kind: str, busy: bool) -> None:
         """Inject the next fault. If `busy`, skip it, but still use up its name."""
-        self._named[letter] += 1
-        fault = self.scene.occurrence(f"{letter}{self._named[letter]}")
+        self._names_given[letter] += 1
+        fault = self.scene.occurrence(f"{letter}{self._names_given[letter]}")
         if fault is None or busy:
             return
         what = self._inject[kind](fault)
         if what:
-            self.scene.note(fault, kind, what)
+            self.scene.trace_action(fault, kind, what)
         else:
             self.scene.withheld(fault, kind, "not now, or no victim whose data others hold")
 
@@ -141,7 +141,7 @@ class Faults:
         scene = self.scene
 
         def note(kind: str, what: str) -> None:
-            scene.note(fault, kind, what)
+            scene.trace_action(fault, kind, what)
 
         if SET_BACK not in self.enabled or fault.rng.chance(0.5):
             return self._days.begin(fault.rng, note)
@@ -154,4 +154,4 @@ class Faults:
         restarted = fault.rng.chance(0.5)
         what = self.processes.set_back(victim, pictures[victim], restarted, fault) if victim in pictures else ""
         if what:
-            self.scene.note(fault, SET_BACK, f"{what}, by days")
+            self.scene.trace_action(fault, SET_BACK, f"{what}, by days")

@@ -46,7 +46,7 @@ Observer = Callable[[Space, bytes, bytes | None, bytes | None], None]
 """Called as observer(space, key, old value, new value) for every operation that is applied."""
 
 
-GONE: Final = "the data directory is gone from the disk: bring it back and restart the node"
+DIRECTORY_MISSING: Final = "the data directory is gone from the disk: bring it back and restart the node"
 
 
 class DiskSnapshot:
@@ -114,7 +114,7 @@ class Disk:
         self._witness = Witness.AGREES
         self.bad_block: BadBlock | None = None
 
-    def picture(self) -> DiskSnapshot:
+    def take_snapshot(self) -> DiskSnapshot:
         """Take a snapshot. The process can keep running."""
         return DiskSnapshot(self.values, self.keys, self._clean)
 
@@ -144,7 +144,7 @@ class Disk:
         self.free = FREE
 
     @property
-    def failing(self) -> bool:
+    def is_failing(self) -> bool:
         """True if any operation fails or the volume is detached, so no store can be opened."""
         return bool(self._failures) or self.detached or self.bad_block is not None
 
@@ -154,7 +154,7 @@ class Disk:
         self.fillings += 1
 
     @property
-    def filled(self) -> bool:
+    def is_filled(self) -> bool:
         return self.free < FREE
 
     def failure(self, operation: Operation) -> StorageError | None:
@@ -388,7 +388,7 @@ class SimEngine:
     def free_fraction(self) -> float:
         self._check()
         if self._disk.detached:
-            raise StorageError(GONE)
+            raise StorageError(DIRECTORY_MISSING)
         return self._disk.free
 
     def close(self) -> None:

@@ -44,7 +44,7 @@ def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bo
     return True
 
 
-def paging(options: NodeOptions, small_pages: bool) -> NodeOptions:
+def with_page_fanout(options: NodeOptions, small_pages: bool) -> NodeOptions:
     return replace(options, page_fanout=_SMALL_FANOUT) if small_pages else options
 
 

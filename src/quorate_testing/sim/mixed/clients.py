@@ -66,7 +66,7 @@ class Subject:
     def name(self) -> str:
         return f"{self.bucket.name}:{self.tag}"
 
-    def spelled(self, command: Command) -> Words:
+    def with_contexts(self, command: Command) -> Words:
         if command[0] == "KV.RANGE":
             return "KV.RANGE", self.name, "VALUES"
         if command[0] == "KV.GET":
@@ -198,7 +198,7 @@ class Clients:
 
         if request.watched and reply is None:
             subject.history.append(operation)
-        elif request.wrapper == "multi" and not operation.decided and not request.watched:
+        elif request.wrapper == "multi" and not operation.uses_consensus and not request.watched:
             previous = None
             for command, one in zip(commands, replies, strict=True):
                 part = _part_of(operation, command, previous)
@@ -215,7 +215,7 @@ class Clients:
 def _add(subject: Subject, operation: Operation, replies: list[object]) -> bool:
     """Add an operation to the history, unless it was not done."""
     first = operation.commands[0]
-    if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.decided):
+    if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.uses_consensus):
         return False
     if UNKNOWN not in replies:
         operation.replies = replies
@@ -246,7 +246,7 @@ def _part_of(operation: Operation, command: Command, previous: Operation | None)
 
 
 def _pipeline(subject: Subject, request: Request) -> list[Words]:
-    spelled = [subject.spelled(command) for command in request.commands]
+    spelled = [subject.with_contexts(command) for command in request.commands]
     if request.commands[0] in subject.attempts:
         # A client marks its repeats in the time limit, which refers to its clock.
         return [("KV.CLUSTER", "TIMEOUT", "100@1000"), (*spelled[0], "TIMEOUT", "2000@1000:2")]

@@ -58,7 +58,7 @@ class Operator:
             if done:
                 return
             attempts += 1
-            ready = [machine for machine in cluster.machines.values() if machine.ready and not machine.gone]
+            ready = [machine for machine in cluster.machines.values() if machine.ready and not machine.is_removed]
             cluster.loop.after_ms(RETRY_MS * min(attempts, 6), attempt)
             if ready:
                 machine = ready[attempts % len(ready)]
@@ -129,7 +129,7 @@ class Operator:
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])
-            for number in self._cluster.present()
+            for number in self._cluster.present_machines()
             for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items())
             if bucket_of_storage_key(key) == stored_name
         ]
@@ -159,7 +159,7 @@ class Operator:
         cluster = self._cluster
         lost = [member for member in cluster.ring.members if member.region == region]
         for member in lost:
-            cluster.machines[member.number].gone = cluster.copies.gone[member.number] = True
+            cluster.machines[member.number].is_removed = cluster.copies.removed_members[member.number] = True
             cluster.kill(member.number)
 
         def remove(node: Node, reply: Reply) -> None:

@@ -35,7 +35,7 @@ from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.machine.pages import has_whole_trees, paging
+from quorate_testing.sim.machine.pages import has_whole_trees, with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
@@ -43,7 +43,7 @@ from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_fe
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
 from quorate_testing.sim.mixed.redis_port import Words, as_in_model
-from quorate_testing.sim.mixed.traffic import KEY, LOOK, Request, Traffic
+from quorate_testing.sim.mixed.traffic import FULL_READ, KEY, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observers.observer import Observer
 
@@ -61,7 +61,7 @@ SIZES: Final = ((3,), (3,), (4,), (5,))
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
-JUDGED: Final = "keys judged by the model"
+KEYS_CHECKED: Final = "keys judged by the model"
 CARTS: Final = "carts on the small side of a partition"
 BETWEEN_SKEWS_MS: Final = 100
 """After this long, every node's clock has passed the time that any other showed."""
@@ -91,7 +91,7 @@ class MixedSimulation:
         self._clients = Clients(cluster, self.trace, options)
         self._operator = Operator(cluster)
         stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
-        self._scene = scene = FaultContext(cluster, stakes, streams, self.trace, options.skipped)
+        self._fault_context = scene = FaultContext(cluster, stakes, streams, self.trace, options.skipped)
         processes, self._links = ProcessFaults(scene), LinkFaults(scene)
         self._hosts = HostFaults(scene, processes)
         self._inject = {
@@ -105,10 +105,10 @@ class MixedSimulation:
         """Number of clients that have requests left."""
         self._backups: dict[str, Backup] = {}
         self._lost_region = ""
-        self._returned: list[int] = []
+        self._returned_nodes: list[int] = []
         """Nodes that were down or cut off when the faults of this round ended."""
         self._violations: list[Violation] = []
-        self._reached: dict[str, int] = {}
+        self._reached_counts: dict[str, int] = {}
 
     def _make_cluster(self, rng: SeededRng) -> Cluster:
         regions = "regions" in self._features
@@ -124,7 +124,7 @@ class MixedSimulation:
             streams=self._streams,
             trace=self.trace,
             observer=self.observer,
-            options=paging(
+            options=with_page_fanout(
                 NodeOptions(
                     whole_record_bytes_max=rng.choice((0, 512)),
                     anti_entropy_interval_ms=3_000,
@@ -146,7 +146,7 @@ class MixedSimulation:
         """(bucket, key) of the keys that clients use."""
         return [(subject.bucket.name.encode(), subject.tag.encode()) for subject in self._subjects]
 
-    def found(self) -> list[Violation]:
+    def all_violations(self) -> list[Violation]:
         return self.cluster.rings.violations + self._violations
 
     def run(self) -> Outcome:
@@ -172,7 +172,7 @@ class MixedSimulation:
             self._violations.append(Violation("exception", f"{type(error).__name__}: {error} ({where})"))
         else:
             for subject in self._subjects:
-                self._judge(subject)
+                self._run_checks(subject)
             self._check_pages()
         return Outcome(
             seed=self.seed,
@@ -181,16 +181,16 @@ class MixedSimulation:
             virtual_ms=self.loop.now_us // 1000,
             durability=self.cluster.defaults.durability,
             operations=dict(sorted(self._clients.counts.items())),
-            faults=dict(sorted(self._scene.counts.items())),
-            violations=self.found(),
-            reached=self._reached,
-            occurred=list(self._scene.happened),
+            faults=dict(sorted(self._fault_context.counts.items())),
+            violations=self.all_violations(),
+            reached=self._reached_counts,
+            occurred=list(self._fault_context.happened),
             pairs=count_pairs(subject.features for subject in self._subjects),
         )
 
-    def _judge(self, subject: Subject) -> None:
+    def _run_checks(self, subject: Subject) -> None:
         verdict = explain(subject.history)
-        self._reached[JUDGED] = self._reached.get(JUDGED, 0) + 1
+        self._reached_counts[KEYS_CHECKED] = self._reached_counts.get(KEYS_CHECKED, 0) + 1
         if verdict.unexplained is not None:
             self._violations.append(Violation("model", _report(subject, verdict)))
 
@@ -211,7 +211,7 @@ class MixedSimulation:
         for bucket in (*self._buckets, Bucket(TWINS, ("none",))):
             self._create(bucket)
         if self.cluster.layout.regions:
-            self._used("regions")
+            self._record_feature_use("regions")
 
     def _create(self, bucket: Bucket) -> None:
         changes = {"conflicts": bucket.conflicts[0], "ttl": str(bucket.ttl_s)}
@@ -231,13 +231,13 @@ class MixedSimulation:
         clients.round += 1
         clients.disturbed = "fault" in self._features and rng.chance(0.7)
         clients.ever_disturbed |= clients.disturbed
-        self._scene.running, self._returned = True, []
+        self._fault_context.running, self._returned_nodes = True, []
         if clients.disturbed:
             self._schedule_faults(number, rng)
         self._operate_during_writes(number)
         if number == 1 and self.cluster.upgrades:
             self.loop.after_ms(self._streams.stream("upgrade", number).uniform(0.0, 50.0), self._operator.raise_level)
-        flush = self._act(f"x{number}", "flush", 0.3)
+        flush = self._draw_action(f"x{number}", "flush", 0.3)
         if flush:
             self._flush(flush.rng)
         for place, subject in enumerate(self._subjects if not flush else ()):
@@ -254,40 +254,40 @@ class MixedSimulation:
 
     def _prepare_expiry(self, number: int) -> None:
         """Give some keys a lifetime that all replicas know, and that ends during the round."""
-        if act := self._act(f"e{number}", "expire", 0.35):
+        if act := self._draw_action(f"e{number}", "expire", 0.35):
             for subject in self._subjects:
                 requests = self._traffic(subject, act.rng).about_to_expire()
                 self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
             self._wait(lambda: not self._busy, "a request is never answered")
             self._settle()
 
-    def _act(self, name: str, feature: str, share: float) -> FaultInstance | None:
+    def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
         """Return an operator's action, if the seed enables `feature` and the action is drawn this time."""
-        act = self._scene.occurrence(name)
+        act = self._fault_context.occurrence(name)
         if act is None or feature not in self._features or not act.rng.chance(share):
             return None
-        self._scene.note(act, "operator", feature)
+        self._fault_context.trace_action(act, "operator", feature)
         return act
 
-    def _used(self, feature: str, bucket: Bucket | None = None) -> None:
+    def _record_feature_use(self, feature: str, bucket: Bucket | None = None) -> None:
         for subject in self._subjects:
             if bucket is None or subject.bucket is bucket:
                 subject.features.add(feature)
 
     def _between_rounds(self, number: int) -> None:
-        if not self._lost_region and (act := self._act(f"t{number}", "bucket ttl", 0.25)):
+        if not self._lost_region and (act := self._draw_action(f"t{number}", "bucket ttl", 0.25)):
             bucket = act.rng.choice(self._buckets)
             bucket.ttl_s = self._ttl_s(act.rng)
             self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
             self._settle()
-        if not self._lost_region and (act := self._act(f"r{number}", "restore", 0.6)):
+        if not self._lost_region and (act := self._draw_action(f"r{number}", "restore", 0.6)):
             self._back_up_or_restore(act.rng)
         regions = regions_of(self.cluster.ring)
         if (
             len(regions) > 1
             and number > 1
             and not self._lost_region
-            and (act := self._act(f"l{number}", "lost region", 0.4))
+            and (act := self._draw_action(f"l{number}", "lost region", 0.4))
         ):
             self._lose_region(act.rng.choice(regions), number)
 
@@ -302,8 +302,8 @@ class MixedSimulation:
         self._operator.lose_region(region)
         self._links.heal()
         self._settle()
-        self._judge_last_moves(moves)
-        self._used("lost region")
+        self._check_last_moves(moves)
+        self._record_feature_use("lost region")
         for subject in lost:
             subject.history.append(
                 Operation((("DEL", KEY),), any_reply=True, round=self._clients.round + 1, told="its region is lost")
@@ -311,7 +311,7 @@ class MixedSimulation:
 
     def _begin_last_moves(self, region: str, number: int) -> dict[Move, list[Any]]:
         """Start moves while frames from `region` get lost. Each list will hold the move's reply."""
-        act = self._act(f"m{number}", "rename", 1.0)
+        act = self._draw_action(f"m{number}", "rename", 1.0)
         if act is None:
             return {}
         rng, cluster = act.rng, self.cluster
@@ -329,14 +329,14 @@ class MixedSimulation:
             self.loop.run_until(self.loop.now_us + rng.below(200_000))
         return started
 
-    def _judge_last_moves(self, moves: dict[Move, list[Any]]) -> None:
+    def _check_last_moves(self, moves: dict[Move, list[Any]]) -> None:
         rng = self._streams.stream("last moves")
         self._wait(lambda: all(moves.values()), "a move is never answered")
         self._wait_for_replicas(list(moves))
         for move, (reply,) in moves.items():
             found = self._call(self._any_node(rng), move.reads())
             self._wait(partial(bool, found), "a read is never answered")
-            self._reached[LAST_MOVES] = self._reached.get(LAST_MOVES, 0) + 1
+            self._reached_counts[LAST_MOVES] = self._reached_counts.get(LAST_MOVES, 0) + 1
             if problem := move.problem(reply, found):
                 self._violations.append(Violation("model", problem))
 
@@ -351,9 +351,9 @@ class MixedSimulation:
         return replies
 
     def _shop_in_a_partition(self) -> None:
-        cluster, numbers = self.cluster, self.cluster.present()
+        cluster, numbers = self.cluster, self.cluster.present_machines()
         fits = len(numbers) > 3 and not cluster.layout.regions and "partition" in self.options.faults
-        act = self._act("s1", "fault", 1.0) if fits else None
+        act = self._draw_action("s1", "fault", 1.0) if fits else None
         if act is None:
             return
         rng = act.rng
@@ -374,7 +374,7 @@ class MixedSimulation:
         self._settle()
         self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BETWEEN_SKEWS_MS))
         self._expect([step for one in shoppers for step in one.afterwards], numbers, rng)
-        self._reached[CARTS] = len(shoppers)
+        self._reached_counts[CARTS] = len(shoppers)
 
     def _usable_peers(self, number: int) -> set[int]:
         node = self.cluster.machines[number].node
@@ -409,15 +409,15 @@ class MixedSimulation:
         self._settle()
         operator.restore(bucket.name, backup)
         self._settle(decided_too=True)
-        self._used("restore", bucket)
+        self._record_feature_use("restore", bucket)
 
     def _operate_during_writes(self, number: int) -> None:
         """Run the operator's actions that overlap the clients' writes."""
-        if self._lost_region and (act := self._act(f"j{number}", "lost region", 0.6)):
+        if self._lost_region and (act := self._draw_action(f"j{number}", "lost region", 0.6)):
             self._clients.moving = True
             self._operator.add_region(self._lost_region, self.cluster.layout.regions[0])
             self._lost_region = ""
-        elif not self._lost_region and (act := self._act(f"c{number}", "conversion", 0.5)):
+        elif not self._lost_region and (act := self._draw_action(f"c{number}", "conversion", 0.5)):
             bucket = act.rng.choice(self._buckets)
             kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
             self._busy += 1
@@ -427,10 +427,10 @@ class MixedSimulation:
 
     def _convert(self, bucket: Bucket, kind: str) -> None:
         self._busy -= 1
-        self._scene.note(None, "conversion", f"{bucket.name} gets conflicts={kind}")
+        self._fault_context.trace_action(None, "conversion", f"{bucket.name} gets conflicts={kind}")
         bucket.conflicts, bucket.strict = (*bucket.conflicts, kind), False
         self._operator.convert(bucket.name, kind)
-        self._used("conversion", bucket)
+        self._record_feature_use("conversion", bucket)
         now_us = self.loop.now_us
         for subject in self._subjects:
             if subject.bucket is bucket:
@@ -445,10 +445,15 @@ class MixedSimulation:
         round = self._clients.round
 
         def inject(name: str, kind: str) -> None:
-            fault = self._scene.occurrence(name)
-            if fault and self._scene.running and self._clients.round == round and (what := self._inject[kind](fault)):
-                self._scene.note(fault, kind, what)
-                self._used("fault")
+            fault = self._fault_context.occurrence(name)
+            if (
+                fault
+                and self._fault_context.running
+                and self._clients.round == round
+                and (what := self._inject[kind](fault))
+            ):
+                self._fault_context.trace_action(fault, kind, what)
+                self._record_feature_use("fault")
 
         def heal() -> None:
             if self._clients.round == round and (left_ms := self._outage_left_ms()):
@@ -466,14 +471,14 @@ class MixedSimulation:
         return max(0, self._hosts.ends_us - self.loop.now_us) / 1000
 
     def _heal(self) -> None:
-        if not self._scene.running:
+        if not self._fault_context.running:
             return
-        self._scene.running = False
+        self._fault_context.running = False
         cluster = self.cluster
         down = [number for number, machine in cluster.machines.items() if machine.returns]
-        self._returned = down + [target for (_, target), link in cluster.network.links.items() if link.blocked]
+        self._returned_nodes = down + [target for (_, target), link in cluster.network.links.items() if link.blocked]
         if self._clients.disturbed:
-            self._scene.note(None, "heal", "all links and nodes are healthy")
+            self._fault_context.trace_action(None, "heal", "all links and nodes are healthy")
         self._links.heal()
         for number in down:
             cluster.start(number)
@@ -489,10 +494,10 @@ class MixedSimulation:
         return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
 
     def _start_clients(self, name: str, subject: Subject) -> None:
-        occurrence = self._scene.occurrence(name)
+        occurrence = self._fault_context.occurrence(name)
         if occurrence is None:
             return
-        self._scene.happened[name] = True
+        self._fault_context.happened[name] = True
         rng, features = occurrence.rng, self._features
         decided = subject.bucket.conflicts == ("none",)
         traffic = self._traffic(subject, rng)
@@ -566,7 +571,7 @@ class MixedSimulation:
             request = next(requests, None)
             if request is None:
                 self._busy -= 1
-            elif self._clients.disturbed and self._scene.running and rng.chance(0.15):
+            elif self._clients.disturbed and self._fault_context.running and rng.chance(0.15):
                 on_return(request, 0, 2_000)
             elif (left_ms := self._outage_left_ms()) and rng.chance(0.7):  # Spread the requests over the outage.
                 self.loop.after_ms(left_ms * rng.random(), lambda: send(request, self._any_node(rng, region)))
@@ -577,10 +582,10 @@ class MixedSimulation:
 
         def on_return(request: Request, number: int, polls: int) -> None:
             """Send the request to a node that has just returned, before it receives its hints."""
-            if self._scene.running:
+            if self._fault_context.running:
                 self.loop.after_ms(5.0, lambda: on_return(request, 0, polls))
                 return
-            number = number or rng.choice(self._returned or [self._any_node(rng, region)])
+            number = number or rng.choice(self._returned_nodes or [self._any_node(rng, region)])
             if polls and number and not self._is_connected(number):
                 self.loop.after_ms(1.0, lambda: on_return(request, number, polls - 1))
             else:
@@ -626,7 +631,9 @@ class MixedSimulation:
     def _read_everywhere(self, rng: SeededRng) -> None:
         for subject in self._subjects:
             for region in regions_of(self.cluster.ring):
-                self._start_client(subject, iter([Request((LOOK,))]), region, SeededRng(rng.below(1 << 31)), (0.0,))
+                self._start_client(
+                    subject, iter([Request((FULL_READ,))]), region, SeededRng(rng.below(1 << 31)), (0.0,)
+                )
         self._wait(lambda: not self._busy, "a read is never answered")
 
     # Waiting.
@@ -682,7 +689,7 @@ class MixedSimulation:
         key = cluster.locate(subject.bucket.name.encode(), subject.tag.encode())
         return all(
             number in cluster.rings.write_replicas(key) or not cluster.stored(number, key)
-            for number in cluster.present()
+            for number in cluster.present_machines()
         )
 
 

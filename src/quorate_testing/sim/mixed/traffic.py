@@ -12,7 +12,7 @@ from quorate_testing.sim.model.commands import Command
 KEY: Final = "key"
 TWIN: Final = "twin"
 """A key in another bucket that `KEY` is copied to and from."""
-LOOK: Final = ("KV.GET", KEY)
+FULL_READ: Final = ("KV.GET", KEY)
 """Shows the value, its type, its content type and its lifetime."""
 
 _NAMES: Final = ("a", "a", "b", "c")
@@ -52,7 +52,7 @@ class Traffic:
         self._types = [one for one in TYPES if one in self._features] or ["string"]
         self._type = type if type in self._types else self._types[0]
         self._numbers = numbers
-        self._decided = decided
+        self._uses_consensus = decided
         self._now_ms = now_ms
 
     def read(self) -> Request:
@@ -73,7 +73,7 @@ class Traffic:
             return self._with_context()
         if feature == "rename":
             return self._move(alone) if first_client else []
-        drawn = [self._wrapped_command() for _ in range(1 + rng.below(3 if self._decided else 2))]
+        drawn = [self._wrapped_command() for _ in range(1 + rng.below(3 if self._uses_consensus else 2))]
         commands = tuple(command for command, _ in drawn)
         features = (feature, *(name for _, names in drawn for name in names))
         watched = feature == "multi" and "condition" in self._features and rng.chance(0.4)
@@ -110,7 +110,7 @@ class Traffic:
         put = ("KV.PUT", KEY, self._text(), "CTX", context)
         delete = ("KV.DEL", KEY, "CTX", context)
         writes = self._rng.choice(((put,), (put,), (delete,), (put, delete), (put, (*put[:2], self._text(), *put[3:]))))
-        return [Request((command,), ("context",)) for command in ((*LOOK, context), *writes)]
+        return [Request((command,), ("context",)) for command in ((*FULL_READ, context), *writes)]
 
     def _move(self, alone: bool) -> list[Request]:
         """RENAME is not atomic, so its source must have no other writer."""

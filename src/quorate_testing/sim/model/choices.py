@@ -13,25 +13,25 @@ class Chooser:
 
     def __init__(self, given: tuple[int, ...]) -> None:
         self._given = given
-        self._made: tuple[int, ...] = ()
+        self._choices_made: tuple[int, ...] = ()
         self.untried: list[tuple[int, ...]] = []
 
     def one_of(self, options: Sequence[Item]) -> Item:
         if len(options) == 1:
             return options[0]
-        if len(self._made) < len(self._given):
-            index = self._given[len(self._made)]
+        if len(self._choices_made) < len(self._given):
+            index = self._given[len(self._choices_made)]
         else:
             index = 0
-            self.untried += [(*self._made, other) for other in range(1, len(options))]
-        self._made += (index,)
+            self.untried += [(*self._choices_made, other) for other in range(1, len(options))]
+        self._choices_made += (index,)
         return options[index]
 
     def maybe(self) -> bool:
         return self.one_of((False, True))
 
 
-def every_way(run: Callable[[Chooser], Item]) -> Iterator[Item]:
+def all_outcomes(run: Callable[[Chooser], Item]) -> Iterator[Item]:
     """The result of `run` for each combination of its choices."""
     waiting: list[tuple[int, ...]] = [()]
     while waiting:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model.facts import (
-    COMMANDED,
-    CREATED,
+    FROM_COMMAND,
+    FROM_CREATION,
     HASH,
     HYPERLOGLOG,
     LIFETIME,
@@ -314,7 +314,7 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
             target.add(source.type, name, item)
         # Without a lifetime to pass on, it is a new collection like any other, which a concurrent EXPIRE can follow.
         end = _passed_on(step, source, target)
-        target.begin(end, COMMANDED if end else CREATED)
+        target.begin(end, FROM_COMMAND if end else FROM_CREATION)
     return bool(source.type)
 
 
@@ -332,7 +332,7 @@ def _contexts(step: Step, key: Key, words: list[str]) -> object:
             if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"], True):
                 return _rows(step, key)
             if "CTX" in options and step.conflicts == "siblings":
-                key.clear(_covered(step, key, options["CTX"]).__contains__)
+                key.clear(_covered_facts(step, key, options["CTX"]).__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
                 puts = {fact.write for fact in key.all if is_text(fact)}
                 read = _read(step, key, options["CTX"])
@@ -363,7 +363,7 @@ def _read(step: Step, key: Key, name: str) -> frozenset[Fact]:
     return seen if seen == visible or not key.choose.maybe() else visible
 
 
-def _covered(step: Step, key: Key, name: str) -> frozenset[Fact]:
+def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
     """With `conflicts=none`, any change of a string is a new version, which an earlier context does not cover."""
     seen = _context(step, name)[0]
     rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
@@ -381,7 +381,7 @@ def _rows(step: Step, key: Key) -> list[Row]:
     if not key.type:
         return []
     if key.type != STRING:
-        return [Row(_whole(key), key.type, (key.end,))]
+        return [Row(_whole_value(key), key.type, (key.end,))]
     siblings = [fact for fact in key.facts() if is_text(fact)]
     ends = (key.end,) if len(siblings) < 2 else tuple(one.end for one in lifetimes_in(key.live))
     if step.conflicts != "siblings" or not siblings:
@@ -394,7 +394,7 @@ def _rows(step: Step, key: Key) -> list[Row]:
     return [Row(*key.string(), ends), *(Row(fact.value, fact.content_type, ends) for fact in others)]
 
 
-def _whole(key: Key) -> object:
+def _whole_value(key: Key) -> object:
     if key.type == LIST:
         return list(key.facts()[0].value)
     items = key.items()

@@ -43,11 +43,11 @@ NEVER: Final = Moment(inf, inf)
 LONG_AGO: Final = Moment(0, 0)
 
 # How a lifetime came about. When lifetimes are concurrent, a higher rank beats a lower one.
-KEPT: Final = 0
+FROM_EXISTING_KEY: Final = 0
 """The lifetime comes from a write to an existing key, which keeps the key's own TTL or restarts the bucket's."""
-CREATED: Final = 1
+FROM_CREATION: Final = 1
 """The lifetime comes from a write that created the key."""
-COMMANDED: Final = 2
+FROM_COMMAND: Final = 2
 """The lifetime comes from SET, or from a command such as EXPIRE or PERSIST."""
 
 
@@ -159,9 +159,9 @@ def _outlasts(one: Expiry, other: Expiry, strings: bool, choose: Chooser) -> boo
 def _surely_beats(one: Expiry, other: Expiry, strings: bool) -> bool:
     if strings and one.origin != other.origin:
         return False  # Siblings keep their own lifetimes.
-    if one.rank == COMMANDED and (one.own or one.end == NEVER) and other.rank == KEPT:
+    if one.rank == FROM_COMMAND and (one.own or one.end == NEVER) and other.rank == FROM_EXISTING_KEY:
         return True
-    comparable = one.rank == COMMANDED or not (one.own or other.own)
+    comparable = one.rank == FROM_COMMAND or not (one.own or other.own)
     return comparable and other.end.surely_before(one.end)
 
 

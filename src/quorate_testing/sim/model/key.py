@@ -8,9 +8,9 @@ from typing import Any
 
 from quorate_testing.sim.model.choices import Chooser
 from quorate_testing.sim.model.facts import (
-    COMMANDED,
-    CREATED,
-    KEPT,
+    FROM_COMMAND,
+    FROM_CREATION,
+    FROM_EXISTING_KEY,
     LIFETIME,
     LONG_AGO,
     NEVER,
@@ -158,7 +158,7 @@ class Key:
 
     def _is_recent_command(self, fact: Fact) -> bool:
         """True if the fact is a lifetime that a command such as EXPIRE has set in this round."""
-        is_change = fact.type == LIFETIME and fact.value.rank == COMMANDED and fact.value.origin != fact.write
+        is_change = fact.type == LIFETIME and fact.value.rank == FROM_COMMAND and fact.value.origin != fact.write
         return is_change and fact.write >= self._step.first_of_round
 
     def rewrite(self, value: str, content_type: str) -> None:
@@ -170,7 +170,7 @@ class Key:
         self.add(STRING, "", value, content_type)
         if not (stays and self._step.alone):
             end = lifetime.end if lifetime.own else self._bucket_end()
-            self.add(LIFETIME, "", lifetime._replace(end=end, rank=KEPT, bound=False))
+            self.add(LIFETIME, "", lifetime._replace(end=end, rank=FROM_EXISTING_KEY, bound=False))
 
     def restore(self, facts: Iterable[Fact]) -> None:
         """Undo the removal of expired facts."""
@@ -181,7 +181,7 @@ class Key:
         self._step.facts -= gone
         self.live = [fact for fact in self.live if fact not in gone]
 
-    def begin(self, own_end: Moment | None, rank: int = COMMANDED) -> None:
+    def begin(self, own_end: Moment | None, rank: int = FROM_COMMAND) -> None:
         """Give a new value its lifetime: `own_end`, or else the bucket's."""
         since = LONG_AGO if self._step.alone else self._step.now
         end = own_end or self._bucket_end()
@@ -198,14 +198,14 @@ class Key:
         """A removal in two steps is also a write to what was created between them."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
-            self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, KEPT, step.write))
+            self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, FROM_EXISTING_KEY, step.write))
 
     def _is_own(self, end: Moment | None) -> bool:
         """True if `end` must be stored as the key's own. A bucket without a `ttl` need not store "never expires"."""
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
-        self._replace_lifetime(end, self._is_own(end), COMMANDED, self._step.binds_lifetime)
+        self._replace_lifetime(end, self._is_own(end), FROM_COMMAND, self._step.binds_lifetime)
 
     def changed(self) -> None:
         """After a write to a part of the value: keep the key's own lifetime, or else restart the bucket's."""
@@ -216,13 +216,17 @@ class Key:
                 self._overrule_unseen()
         elif not self.type:
             self._remove(lifetimes)
-            self.begin(None, CREATED)
+            self.begin(None, FROM_CREATION)
         elif self.lifetime is None or not self.lifetime.own:
-            recent = any(fact.value.rank > KEPT and fact.write >= self._step.first_of_round for fact in lifetimes)
-            self._replace_lifetime(self._bucket_end(), False, CREATED if recent and not self._step.alone else KEPT)
+            recent = any(
+                fact.value.rank > FROM_EXISTING_KEY and fact.write >= self._step.first_of_round for fact in lifetimes
+            )
+            self._replace_lifetime(
+                self._bucket_end(), False, FROM_CREATION if recent and not self._step.alone else FROM_EXISTING_KEY
+            )
         elif not self._step.alone:
             # For the case that a concurrent delete removes the lifetime, but not this write.
-            self.add(LIFETIME, "", self.lifetime._replace(rank=KEPT, bound=False))
+            self.add(LIFETIME, "", self.lifetime._replace(rank=FROM_EXISTING_KEY, bound=False))
 
     def _replace_lifetime(self, end: Moment, own: bool, rank: int, bound: bool = False) -> None:
         since = min([one.since for one in lifetimes_in(self.live)], default=LONG_AGO)

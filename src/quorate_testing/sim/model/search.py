@@ -24,11 +24,11 @@ from random import Random
 from typing import Final, NamedTuple
 
 from quorate_testing.sim.model import commands
-from quorate_testing.sim.model.choices import Chooser, every_way
+from quorate_testing.sim.model.choices import Chooser, all_outcomes
 from quorate_testing.sim.model.commands import READS, Command
 from quorate_testing.sim.model.facts import (
-    CREATED,
-    KEPT,
+    FROM_CREATION,
+    FROM_EXISTING_KEY,
     LIFETIME,
     NEVER,
     Fact,
@@ -104,7 +104,7 @@ class Operation:
     """A description of the operation, for reports."""
 
     @property
-    def decided(self) -> bool:
+    def uses_consensus(self) -> bool:
         return self.conflicts == ("none",)
 
     @property
@@ -152,12 +152,12 @@ def must_see(first: Operation, second: Operation) -> bool:
         return not first.reads_only or second.follows is first
     if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
-    if first.decided and not first.known:
+    if first.uses_consensus and not first.known:
         # It may take effect until another write succeeds after its time limit, or the bucket has changed.
-        if second.decided:
+        if second.uses_consensus:
             return _replaces_all(second) and first.began_us + TIME_LIMIT_US <= second.began_us
         return first.round < second.round and "none" not in second.conflicts
-    if first.round < second.round or (first.decided and second.decided):
+    if first.round < second.round or (first.uses_consensus and second.uses_consensus):
         return True
     acknowledged = first.known and second.known and not first.reads_only
     return acknowledged and first.overlaps and second.overlaps and first.region == second.region
@@ -199,7 +199,7 @@ def explain(history: Sequence[Operation]) -> Verdict:
 
 def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
     """A bucket may keep `conflicts=none` until the round of its change ends. That leaves far fewer choices."""
-    if all(one.decided or one.conflicts[0] != "none" for one in history):
+    if all(one.uses_consensus or one.conflicts[0] != "none" for one in history):
         return False
     decided = [replace(one, conflicts=("none",)) if one.conflicts[0] == "none" else one for one in history]
     return _Search(decided).verdict().unexplained is None
@@ -223,7 +223,7 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
     """True if `write` may be refused without effect. That needs a large collection with counters, of which one has
     grown since the read, or whose version the coordinator may not find. A changed register also allows it."""
     read = write.follows
-    if read is None or write.decided:
+    if read is None or write.uses_consensus:
         return False
     if "none" in read.conflicts and _may_differ(read, write, history):
         return True
@@ -250,7 +250,7 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
     """True for a put that may have a second round, during which another write may have read and replaced its value."""
     words = put.commands[0]
     replaces_all = "CTX" not in words or "lww" in put.conflicts
-    if put.decided or words[0] not in _PUTS or not replaces_all or put.keeps_expiry:
+    if put.uses_consensus or words[0] not in _PUTS or not replaces_all or put.keeps_expiry:
         return False
     if put.known and put.replies not in (["OK"], [1]):
         return False
@@ -272,7 +272,7 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
     (name, key, *arguments), *more = operation.commands
     reply = operation.replies[0] if operation.replies else None
     has_sum = name in _SUMS and isinstance(reply, int | str)
-    if more or operation.decided or not has_sum:
+    if more or operation.uses_consensus or not has_sum:
         return [operation]
     others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
     if all(must_see(one, operation) or must_see(operation, one) for one in others):
@@ -306,7 +306,7 @@ def _is_enough_for(operation: Operation, view: State) -> bool:
     return bool(view.facts) or not operation.reads_only
 
 
-class _GivenUp(Exception):
+class _SearchLimitReached(Exception):
     pass
 
 
@@ -333,9 +333,9 @@ class _Search:
         numbers = range(len(history))
         self._before = [_mask(i for i in numbers if i != j and must_see(history[i], history[j])) for j in numbers]
         self._after = [_mask(j for j in numbers if self._before[j] >> i & 1) for i in numbers]
-        self._known = _mask(i for i in numbers if history[i].known)
+        self._known_mask = _mask(i for i in numbers if history[i].known)
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
-        self._see_all = _mask(i for i in numbers if history[i].decided)
+        self._see_all = _mask(i for i in numbers if history[i].uses_consensus)
         self._take_turns = _mask(i for i in numbers if history[i].takes_turns)
         self._take_values = _mask(i for i in numbers if history[i].takes_value)
         self._inherit = _mask(i for i in numbers if _inherits(history[i], history))
@@ -347,7 +347,7 @@ class _Search:
         }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # A write with a context is concurrent with all that came after its read, even before a change of `conflicts`.
-        self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.decided}
+        self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus}
         self._failed: set[tuple[int, State, _Recent, bool]] = set()
         self._steps = self._reached = 0
         self._restarts: dict[int, int] = {}
@@ -361,7 +361,7 @@ class _Search:
                 if self._extend(0, State(), ()):
                     return Verdict(True)
                 break
-            except _GivenUp:
+            except _SearchLimitReached:
                 stuck = self._history[self._furthest[1]].round
                 rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
                 # The bad guess may be older: a copy of one of several values can go unread for many rounds.
@@ -386,14 +386,14 @@ class _Search:
             common, recent = self._fold(done, common, recent)  # The reads may have ended a round.
             if recent == unfolded:
                 break
-        if not self._known & ~done:
+        if not self._known_mask & ~done:
             return True
         ready = self._ready(done)
         round = self._history[ready[0]].round
         serial = round == serial_round
         if (done, common, recent, serial) in self._failed:
             return False
-        progress = (done & self._known).bit_count()
+        progress = (done & self._known_mask).bit_count()
         if progress > self._reached:
             self._reached, self._steps = progress, 0
         if progress > self._furthest[0] and self._history[ready[0]].known:
@@ -435,7 +435,7 @@ class _Search:
         """
         operation = self._history[number]
         removed = state.removed - common.removed
-        if operation.decided or not removed:
+        if operation.uses_consensus or not removed:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
         known = removed & common.facts
@@ -462,17 +462,17 @@ class _Search:
         then keeps the lifetime of the removed key, and its second step drops that before the reply."""
         operation = self._history[number]
         (name, key, *_), *more = operation.commands
-        if not stages or more or operation.decided or name not in _ADDITIONS:
+        if not stages or more or operation.uses_consensus or name not in _ADDITIONS:
             return stages
         state, write = stages[-1], number * COMMANDS_MAX
         added = {fact for fact in state.facts if fact.write == write}
-        new = [fact for fact in added if fact.type == LIFETIME and fact.value.rank == CREATED]
+        new = [fact for fact in added if fact.type == LIFETIME and fact.value.rank == FROM_CREATION]
         if not new or new[0].value.origin != write:
             return stages
         known = {fact for other, one in recent if self._before[number] >> other & 1 for fact in one.removed}
         missed = {fact for _, one in recent for fact in one.removed & state.removed} - known - common.removed
         kept = [
-            new[0]._replace(value=fact.value._replace(rank=KEPT, bound=False))
+            new[0]._replace(value=fact.value._replace(rank=FROM_EXISTING_KEY, bound=False))
             for fact in sorted(missed, key=lambda fact: fact[:4])
             if (fact.key, fact.type) == (key, LIFETIME) and fact.value.own
         ]
@@ -527,7 +527,7 @@ class _Search:
             fact for state in (common, *(state for _, state in recent)) for fact in state.facts if is_text(fact)
         }
         for view in islice(self._views(number, common, recent), 1 if serial else None):
-            yield from every_way(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
+            yield from all_outcomes(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
 
     def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
         """What an operation may have seen, usually the most first."""
@@ -556,10 +556,10 @@ class _Search:
     ) -> tuple[list[object] | None, State]:
         self._steps += 1
         if self._steps > STEPS_MAX:
-            raise _GivenUp
+            raise _SearchLimitReached
         operation = self._history[number]
         concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
-        alone = not concurrent & ~self._see_all if operation.decided else not concurrent and operation.overlaps
+        alone = not concurrent & ~self._see_all if operation.uses_consensus else not concurrent and operation.overlaps
         step = Step(
             write=number * COMMANDS_MAX,
             now=operation.clock,
@@ -568,7 +568,7 @@ class _Search:
             ttls_ms=operation.ttls_ms,
             alone=alone and operation.round not in self._contexts,
             unfinished=not operation.known,
-            is_transaction=operation.decided,
+            is_transaction=operation.uses_consensus,
             inherits=bool(self._inherit >> number & 1),
             binds_lifetime="none" not in operation.conflicts,
             is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_expiry,

@@ -48,7 +48,7 @@ def fsync_is_skipped(patches: Patches) -> None:
 def reply_before_the_commit(patches: Patches) -> None:
     def write(self: Any, key: Any, body: Any, marker: Any, synced: Any, callback: Any, argument: Any, old: Any) -> None:
         callback(argument, True)
-        genuine(self, key, body, marker, synced, _nobody, argument, old)
+        genuine(self, key, body, marker, synced, _ignore_commit, argument, old)
 
     genuine = patches.replace(RecordStore, "write", write)
 
@@ -185,7 +185,7 @@ def one_side_is_enough(patches: Patches) -> None:
     genuine = patches.replace(JointPutTally, "__init__", init)
 
 
-def _nobody(argument: object, durable: bool) -> None:
+def _ignore_commit(argument: object, durable: bool) -> None:
     pass
 
 

@@ -22,7 +22,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-CALM: Final = SimOptions(workload="buckets", seconds=12, faults=())
+NO_OTHER_FAULTS: Final = SimOptions(workload="buckets", seconds=12, faults=())
 PAUSED: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))
 SEPARATED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
 TWO_SEPARATED: Final = replace(SEPARATED, nodes=5)
@@ -46,12 +46,12 @@ def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 
-@mutant("The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), CALM, WHY)
+@mutant("The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), NO_OTHER_FAULTS, WHY)
 def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 
-@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), CALM, WHY)
+@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), NO_OTHER_FAULTS, WHY)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
 
@@ -78,7 +78,7 @@ def lone_additions_continue_old_sums(patches: Patches) -> None:
         self._storage.first_actor = 0
         self._spans = [replace(span, first_actor=make_actor(member_of(span.first_actor), 0)) for span in self._spans]
 
-    genuine = patches.replace(LoneSpans, "note", note)
+    genuine = patches.replace(LoneSpans, "record_write", note)
 
 
 @mutant("A member that is killed while it is cut off forgets its lone writes.", ("model",), SEPARATED, WHY)
@@ -86,7 +86,7 @@ def lone_spans_are_not_stored(patches: Patches) -> None:
     patches.replace(LoneSpans, "_save", lambda self: None)
 
 
-@mutant("The entry of a deleted bucket is freed although the bucket has records.", ("model",), CALM, WHY)
+@mutant("The entry of a deleted bucket is freed although the bucket has records.", ("model",), NO_OTHER_FAULTS, WHY)
 def a_bucket_in_use_is_freed(patches: Patches) -> None:
     async def with_records(self: Any, names: Any) -> set[bytes]:
         return set()
@@ -94,6 +94,6 @@ def a_bucket_in_use_is_freed(patches: Patches) -> None:
     patches.replace(VacantBuckets, "_with_records", with_records)
 
 
-@mutant("A bucket takes writes while its entry is being freed.", ("model",), CALM, WHY)
+@mutant("A bucket takes writes while its entry is being freed.", ("model",), NO_OTHER_FAULTS, WHY)
 def a_closed_bucket_takes_writes(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_closed", lambda self, stored: False)

@@ -19,12 +19,15 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-CALM: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
+NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
 _WHY: Final = "a bucket must change while clients use it, which half of the seeds do"
 
 
 @mutant(
-    "n, r and w of a bucket change without stages.", (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE), CALM, _WHY
+    "n, r and w of a bucket change without stages.",
+    (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE),
+    NO_OTHER_FAULTS,
+    _WHY,
 )
 def quorums_change_without_stages(patches: Patches) -> None:
     def with_buckets(present: Any, table: Any) -> Any:
@@ -44,7 +47,7 @@ def replicas_that_stay_are_not_filled(patches: Patches) -> None:
     def unfilled(pair: Any, whole: Any, spared: Any, quorums: Any) -> Any:
         return [number for number in pair[1] if number not in pair[0] and number not in whole]
 
-    patches.replace(advance, "_unfilled", unfilled)
+    patches.replace(advance, "_unfilled_replicas", unfilled)
 
 
 @mutant(
@@ -75,7 +78,7 @@ def joins_bring_no_copies(patches: Patches) -> None:
 @mutant(
     "A node keeps dropping siblings after the bucket has changed from lww to siblings.",
     (Check.LOST_WRITE,),
-    CALM,
+    NO_OTHER_FAULTS,
     _WHY,
 )
 def nodes_never_keep_siblings_again(patches: Patches) -> None:
@@ -93,7 +96,7 @@ def nodes_never_keep_siblings_again(patches: Patches) -> None:
 @mutant(
     "A hint is delivered with an outdated setting of `conflicts`.",
     (Check.LOST_WRITE,),
-    CALM,
+    NO_OTHER_FAULTS,
     "a bucket must change while a hint waits",
     "the replica must get later values and the bucket must change while a hint waits; a scenario covers it",
 )

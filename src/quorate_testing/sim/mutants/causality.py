@@ -187,7 +187,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
 
 @mutant("Replicas do not report values that a put should have replaced.", (Check.WRITE_ORDER,))
 def what_a_put_has_not_replaced_is_not_reported(patches: Patches) -> None:
-    patches.replace(second_round, "beside", lambda own, record, last_write_wins, elements_follow: None)
+    patches.replace(second_round, "context_to_replace", lambda own, record, last_write_wins, elements_follow: None)
 
 
 @mutant(
@@ -214,5 +214,5 @@ def the_context_of_a_put_covers_everything(patches: Patches) -> None:
 
 @mutant("A store goes on with an actor of which an unseen event stands.", ("record", Check.LOST_WRITE))
 def an_actor_has_several_siblings(patches: Patches) -> None:
-    patches.replace(plain_versions, "unobstructed", lambda marker, record, seen: marker)
-    patches.replace(new_versions, "unobstructed", lambda marker, record, seen: marker)
+    patches.replace(plain_versions, "reusable_actor", lambda marker, record, seen: marker)
+    patches.replace(new_versions, "reusable_actor", lambda marker, record, seen: marker)

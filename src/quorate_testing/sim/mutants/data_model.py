@@ -180,7 +180,7 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
 
 @_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
 def a_conversion_drops_a_live_value(patches: Patches) -> None:
-    patches.replace(conversion, "settled", lambda record, *rest: record)
+    patches.replace(conversion, "converted_record", lambda record, *rest: record)
 
 
 @_of_model(
@@ -188,7 +188,7 @@ def a_conversion_drops_a_live_value(patches: Patches) -> None:
     *("siblings", "context", "conversion"),
 )
 def a_conversion_has_no_plan(patches: Patches) -> None:
-    patches.replace(bucket_changes, "converting", lambda present, table, bucket: with_buckets(present, table))
+    patches.replace(bucket_changes, "begin_conversion", lambda present, table, bucket: with_buckets(present, table))
 
 
 @mutant(
@@ -220,7 +220,7 @@ def a_register_has_two_quorums(patches: Patches) -> None:
 
 @_of_model("Only the deciding region stores a conflicts=none bucket.", "string", "none", "regions", "lost region")
 def registers_have_no_copies(patches: Patches) -> None:
-    patches.replace(regions.RegionalLists, "copying", lambda self, n, bits: [])
+    patches.replace(regions.RegionalLists, "copy_regions", lambda self, n, bits: [])
 
 
 @_of_model(
@@ -289,7 +289,7 @@ def an_old_repeat_is_applied_again(patches: Patches) -> None:
 
 @_of_model("A repeated put resets the increments that followed its first attempt.", "counter", "siblings", "repeat")
 def a_repeat_resets_later_increments(patches: Patches) -> None:
-    patches.replace(repeats, "_stands_beside_elements", lambda *arguments: False)
+    patches.replace(repeats, "_has_attempt_and_elements", lambda *arguments: False)
     patches.replace(second_round, "has_operation", lambda *arguments: None)
 
 

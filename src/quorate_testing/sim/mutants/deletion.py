@@ -81,13 +81,13 @@ def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
         read = self._storage.records.read_many([entries[place][0] for place in places])
         return [(place, stored) for place, stored in zip(places, read, strict=True) if stored is not None]
 
-    patches.replace(TombstoneCollector, "_unchanged", unchanged)
-    patches.replace(collector, "collected", lambda record, horizon_ms: None)
+    patches.replace(TombstoneCollector, "_unchanged_records", unchanged)
+    patches.replace(collector, "after_collection", lambda record, horizon_ms: None)
 
 
 @mutant("A record with one dead sibling is removed as a whole.", (Check.TOMBSTONES, Check.LOST_WRITE), _DAYS, _WHY)
 def every_batch_counts_as_dead_as_a_whole(patches: Patches) -> None:
-    patches.replace(sweep, "collected", lambda record, horizon_ms: None)
+    patches.replace(sweep, "after_collection", lambda record, horizon_ms: None)
 
 
 @mutant(
@@ -111,7 +111,7 @@ def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
         return [member for member in genuine(self) if self._peers.usable(member)]
 
-    genuine = patches.replace(TombstoneCollector, "_others", others)
+    genuine = patches.replace(TombstoneCollector, "_other_members", others)
 
 
 @mutant(
@@ -122,7 +122,7 @@ def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     unseen_because="few seeds remove tombstones between the snapshot and its restoration; a scenario covers it",
 )
 def a_store_that_was_set_back_keeps_all(patches: Patches) -> None:
-    patches.replace(MissedCollections, "meet", lambda self, stamps: None)
+    patches.replace(MissedCollections, "merge_stamps", lambda self, stamps: None)
 
 
 def _without_tombstones(record: Record) -> Record:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from quorate.api.resp.listener import RespListener
 from quorate.dynamo.quorum.forward import ForwardOperation
-from quorate.node.admin.reports.readiness import PATIENCE_MS, Readiness
+from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS, Readiness
 from quorate.node.consistent.groups.election import SILENT_MS, Election
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
@@ -22,12 +22,12 @@ ONLY_SLOWER: Final = "it delays requests, and harms no data; a scenario covers i
 
 @mutant("After a power failure, a takeover always needs every voter.", ("heal",), unseen_because=ONLY_SLOWER)
 def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "_may_go_on", lambda self, voters: False)
+    patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: False)
 
 
 @mutant("A rebooted voter does not wait for a voter that has its lost entries.", CHECKS, unseen_because=SCENARIO)
 def a_rebooted_voter_does_not_wait(patches: Patches) -> None:
-    patches.replace(RegisterVotes, "_may_go_on", lambda self, voters: self._is_intact)
+    patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: self._is_intact)
 
 
 @mutant("A reboot makes a store count as intact while it recovers from a lost disk.", CHECKS, unseen_because=SCENARIO)
@@ -85,7 +85,7 @@ def a_node_is_ready_before_it_catches_up(patches: Patches) -> None:
     "A restarted node is ready while a cached DNS name hides a peer.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER
 )
 def a_node_does_not_outwait_dns(patches: Patches) -> None:
-    patches.replace(Readiness, "_patience_ms", lambda self: PATIENCE_MS)
+    patches.replace(Readiness, "_wait_ms", lambda self: MEMBER_WAIT_MS)
 
 
 @mutant("A stopping node keeps the lead until it is gone.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)

@@ -34,7 +34,7 @@ _transactions: Final = partial(
 )
 ONE_GROUP: Final = _transactions(nodes=3, faults=())
 STALE_COPIES: Final = _transactions(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
-DARK: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
+WITH_BLACKOUTS: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
 PIPELINED: Final = replace(ONE_GROUP, features=(PIPELINES, CONTENTION))
 BACKED_UP: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
 SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
@@ -110,7 +110,7 @@ def a_leader_replies_alone(patches: Patches) -> None:
     patches.replace(Leader, "_reached", lambda self, own, numbers: own)
 
 
-@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, DARK, WHY)
+@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, WITH_BLACKOUTS, WHY)
 def a_commit_is_not_synced(patches: Patches) -> None:
     def hold(self: Any, reply: Any, synced: bool, origin: int) -> None:
         genuine(self, reply, False, origin)

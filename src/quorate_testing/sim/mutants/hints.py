@@ -67,7 +67,7 @@ def a_put_keeps_no_hint_for_whom_it_misses(patches: Patches) -> None:
 
 @mutant("A second write for the same hint is lost.", (Check.WRITE_QUORUM, "hint", Check.LOST_WRITE))
 def a_second_write_for_a_home_is_not_merged_into_its_hint(patches: Patches) -> None:
-    patches.replace(HintStore, "_merged", lambda self, key, old, new: old)
+    patches.replace(HintStore, "_merge_hints", lambda self, key, old, new: old)
 
 
 @mutant(

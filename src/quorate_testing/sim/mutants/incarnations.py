@@ -25,7 +25,7 @@ _WHY: Final = "few faults restore a disk"
 
 
 def trust_markers(patches: Patches) -> None:
-    patches.replace(Epochs, "_judge", lambda self, report, ceiling: None)
+    patches.replace(Epochs, "_raise_floor_if_suspect", lambda self, report, ceiling: None)
 
 
 @mutant(
@@ -55,7 +55,9 @@ def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
     _WHY,
 )
 def the_members_memory_counts_for_nothing(patches: Patches) -> None:
-    patches.replace(known_incarnations, "judge", lambda own, peer, incarnation, greeting, sent: Verdict.FINE)
+    patches.replace(
+        known_incarnations, "check_greeting", lambda own, peer, incarnation, greeting, sent: Verdict.CONSISTENT
+    )
 
 
 @mutant(

@@ -24,21 +24,21 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-CALM: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
-ROUGH: Final = SimOptions(
+NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
+MANY_FAULTS: Final = SimOptions(
     seconds=20, faults=(MEMBERSHIP, "kill", "power", "wipe", "partition", "isolate", "pause", "restart", "slow disk")
 )
 LAGGING: Final = SimOptions(
     seconds=30, faults=(MEMBERSHIP, "isolate", "partition", "one way", "slow link", "slow node", "flap", "pause")
 )
-_UNSEEN: Final = "nodes learn of a new ring within milliseconds; scenarios delay that, and find it"
+_WHY_UNDETECTED: Final = "nodes learn of a new ring within milliseconds; scenarios delay that, and find it"
 _WHY: Final = "members must change, which few seeds do by default"
 
 
 @mutant(
     "Reads move to new members before these are filled.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
-    CALM,
+    NO_OTHER_FAULTS,
     _WHY,
 )
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
@@ -55,14 +55,17 @@ def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE, Check.WRITE_QUORUM),
     LAGGING,
     "a replica must miss the new ring while others continue",
-    _UNSEEN,
+    _WHY_UNDETECTED,
 )
 def stages_do_not_wait_for_confirmations(patches: Patches) -> None:
-    patches.replace(advance, "_unconfirmed", lambda placements, confirmed, quorums: None)
+    patches.replace(advance, "_unconfirmed_replicas", lambda placements, confirmed, quorums: None)
 
 
 @mutant(
-    "A new member serves reads before it is filled.", (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE), CALM, _WHY
+    "A new member serves reads before it is filled.",
+    (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
+    NO_OTHER_FAULTS,
+    _WHY,
 )
 def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
@@ -77,7 +80,7 @@ def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
     LAGGING,
     "a coordinator must miss a new ring while its requests arrive",
-    _UNSEEN,
+    _WHY_UNDETECTED,
 )
 def the_ring_version_is_ignored(patches: Patches) -> None:
     ignore_ring_versions(patches)
@@ -88,7 +91,7 @@ def the_ring_version_is_ignored(patches: Patches) -> None:
     (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
     LAGGING,
     "a coordinator must miss two new rings while its requests arrive",
-    _UNSEEN,
+    _WHY_UNDETECTED,
 )
 def neither_ring_versions_nor_confirmations(patches: Patches) -> None:
     ignore_ring_versions(patches)
@@ -124,11 +127,11 @@ def ignore_ring_versions(patches: Patches) -> None:
 )
 def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
     def make_durable(self: Any, held: Any, then: Any, failed: Any = None) -> None:
-        state = held.take()
+        state = held.state_to_sync()
         if state is not None:
             self._write(state)
         reply = held.saved()
-        self._go_by_newest()
+        self._adopt_newest()
         then(reply)
 
     patches.replace(CurrentRing, "make_durable", make_durable)
@@ -137,7 +140,7 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
 @mutant(
     "A member deletes its records too early when it stops being a replica.",
     ("stray", Check.WRITE_QUORUM, Check.LOST_WRITE, Check.STALE_READ, Check.TOMBSTONES),
-    CALM,
+    NO_OTHER_FAULTS,
     _WHY,
 )
 def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
@@ -150,7 +153,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
             sides = self._view.placement_of(key).sides
             stored = self._storage.records.read(key)
             if sides and self._ports.number not in sides[1] and stored is not None:
-                self._storage.records.remove(key, stored[0], _nobody, None)
+                self._storage.records.remove(key, stored[0], _ignore_commit, None)
 
     genuine = patches.replace(Strays, "wake", on_ring)
 
@@ -158,21 +161,21 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
 @mutant(
     "A member that is no longer a replica deletes its records without handing them over.",
     ("stray", Check.LOST_WRITE, Check.WRITE_QUORUM),
-    ROUGH,
+    MANY_FAULTS,
     _WHY,
 )
 def the_source_deletes_without_handing_over(patches: Patches) -> None:
     async def ask_holders(self: Any, write_replicas: Any, batch: Any, version: int) -> None:
         for key, digest in batch:
-            self._storage.records.remove(key, digest, _nobody, None)
+            self._storage.records.remove(key, digest, _ignore_commit, None)
 
     patches.replace(Strays, "_ask_holders", ask_holders)
 
 
-@mutant("A member that is no longer a replica keeps its records forever.", (Check.CONVERGENCE,), CALM, _WHY)
+@mutant("A member that is no longer a replica keeps its records forever.", (Check.CONVERGENCE,), NO_OTHER_FAULTS, _WHY)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
     patches.replace(Strays, "_drops", lambda self, key: False)
 
 
-def _nobody(argument: object, durable: bool) -> None:
+def _ignore_commit(argument: object, durable: bool) -> None:
     pass

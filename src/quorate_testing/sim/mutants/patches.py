@@ -15,7 +15,7 @@ class Patches:
     """The replacements that one mutant has made so far."""
 
     def __init__(self) -> None:
-        self._replaced: list[tuple[Any, str, Any]] = []
+        self._originals: list[tuple[Any, str, Any]] = []
 
     def replace(self, target: Any, name: str, value: Any) -> Any:
         """Set an attribute of a module or class, and return its old value. Raises `AttributeError` if it does not
@@ -23,13 +23,13 @@ class Patches:
         before = getattr(target, name)
         own = vars(target).get(name, _INHERITED)
         setattr(target, name, value)
-        self._replaced.append((target, name, own))
+        self._originals.append((target, name, own))
         return before
 
     def undo(self) -> None:
         """Restore all replaced attributes, in reverse order."""
-        while self._replaced:
-            target, name, own = self._replaced.pop()
+        while self._originals:
+            target, name, own = self._originals.pop()
             if own is _INHERITED:
                 delattr(target, name)
             else:

@@ -44,9 +44,9 @@ def other_regions_are_not_awaited(patches: Patches) -> None:
 def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     def init(self: Any, *arguments: Any) -> None:
         genuine(self, *arguments)
-        self._awaited, self._needed = [], []
+        self._awaited, self._required_acks = [], []
 
-    genuine = patches.replace(replication._PassedOn, "__init__", init)
+    genuine = patches.replace(replication._RelayedWrite, "__init__", init)
 
 
 @mutant("Hints for another region expire if it stays away.", ("hint", Check.LOST_WRITE), _CUT, _WHY)
@@ -71,7 +71,7 @@ def one_region_confirms_a_collection(patches: Patches) -> None:
         view = self._view
         return [number for number in genuine(self) if view.region_of.get(number, view.region) == view.region]
 
-    genuine: Callable[[Any], list[int]] = patches.replace(TombstoneCollector, "_others", others)
+    genuine: Callable[[Any], list[int]] = patches.replace(TombstoneCollector, "_other_members", others)
 
 
 @mutant(
@@ -86,7 +86,7 @@ def regions_are_not_compared(patches: Patches) -> None:
         placement.partners = placement.neighbours
         return placement
 
-    genuine = patches.replace(node_view, "place", place)
+    genuine = patches.replace(node_view, "member_placement", place)
 
 
 @mutant(

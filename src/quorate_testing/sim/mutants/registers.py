@@ -21,7 +21,7 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 with_registers: Final = partial(SimOptions, nodes=3, clients=1, keys=1, cold_keys=2, register_clients=6)
-CALM: Final = with_registers(seconds=2, faults=())
+NO_OTHER_FAULTS: Final = with_registers(seconds=2, faults=())
 FAILOVERS: Final = with_registers(seconds=6, faults=(FAILOVER,))
 WIPED: Final = with_registers(seconds=8, faults=(FAILOVER, "wipe"))
 WHY: Final = "by default, no client uses a `conflicts=none` bucket"
@@ -36,7 +36,7 @@ def one_replica_answers_a_read(patches: Patches) -> None:
     genuine = patches.replace(GetOperation, "__init__", made)
 
 
-@mutant("A get returns what a majority stores, although a tail has a later record.", CHECKS, CALM, WHY)
+@mutant("A get returns what a majority stores, although a tail has a later record.", CHECKS, NO_OTHER_FAULTS, WHY)
 def a_get_ignores_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "has_key", lambda self, key: False)
 
@@ -60,7 +60,7 @@ def one_replica_judges_a_condition(patches: Patches) -> None:
     genuine = patches.replace(executor.Executor, "_hold", hold)
 
 
-@mutant("All records of one term have the same ballot.", CHECKS, CALM, WHY)
+@mutant("All records of one term have the same ballot.", CHECKS, NO_OTHER_FAULTS, WHY)
 def writes_of_a_round_share_a_ballot(patches: Patches) -> None:
     def encode(self: Any, node: Any, ballot: Ballot) -> bool:
         return bool(genuine(self, node, numbered(ballot, 1)))

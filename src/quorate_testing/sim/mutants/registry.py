@@ -106,12 +106,12 @@ def mutants() -> dict[str, Mutant]:
     return dict(_mutants)
 
 
-def hunted() -> dict[str, Mutant]:
+def searchable_mutants() -> dict[str, Mutant]:
     """Return the mutants that a search must find."""
     return {name: one for name, one in mutants().items() if not one.unseen_because}
 
 
-def named(name: str) -> Mutant:
+def find_mutant(name: str) -> Mutant:
     """Return the mutant with this name. Raises `CallerError`."""
     found = mutants().get(ALIASES.get(name, name))
     if found is None:
@@ -126,7 +126,7 @@ def planted(name: str) -> Iterator[None]:
     if not name:
         yield
         return
-    found = named(name)
+    found = find_mutant(name)
     assert not _planted, f"{_planted[0]} is planted already"
     patches = Patches()
     _planted.append(name)

@@ -23,10 +23,10 @@ RIVALS: Final = SimOptions(
     faults=(MEMBERSHIP, "partition", "slow link", "pause", "isolate"),
 )
 """Few voters, so that a single vote decides; frequent competing proposers; little other load."""
-_UNSEEN: Final = (
+_WHY_UNDETECTED: Final = (
     "a member would have to restart within the milliseconds of a decision; a model in tests/property covers it"
 )
-_MODELLED: Final = (
+_FOUND_BY_MODEL: Final = (
     "two proposals must overlap, which takes hundreds of seeds; a model in tests/property tries every order"
 )
 _WHY: Final = "two proposals must run at the same time, and one must be interrupted"
@@ -37,7 +37,7 @@ _WHY: Final = "two proposals must run at the same time, and one must be interrup
     ("ring", "plan"),
     RIVALS,
     _WHY,
-    _UNSEEN,
+    _WHY_UNDETECTED,
 )
 def a_voter_forgets_at_a_restart(patches: Patches) -> None:
     def load(self: Any) -> Any:
@@ -52,13 +52,13 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
     ("ring", "plan"),
     RIVALS,
     _WHY,
-    _MODELLED,
+    _FOUND_BY_MODEL,
 )
 def a_proposer_ignores_earlier_votes(patches: Patches) -> None:
     patches.replace(proposer, "chosen", lambda promises, own: own)
 
 
-@mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, _MODELLED)
+@mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, _FOUND_BY_MODEL)
 def a_voter_does_not_note_its_vote(patches: Patches) -> None:
     def on_accept(self: Any, sender: int, message: Any) -> Any:
         reply = genuine(self, sender, message)
@@ -94,7 +94,7 @@ def half_of_the_voters_decide(patches: Patches) -> None:
     ("ring", "plan", Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     SimOptions(seconds=40, clients=1, faults=(MEMBERSHIP, "wipe", "kill", "isolate", "partition", "pause")),
     "a disk must be lost during a decision",
-    _UNSEEN,
+    _WHY_UNDETECTED,
 )
 def a_voter_without_memory_votes(patches: Patches) -> None:
     def init(self: Any, ports: Any, founding: Any, newborn: bool, *rest: Any) -> None:

@@ -27,7 +27,7 @@ from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CON
 
 _options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))
 """Five nodes form several groups, so most transactions use intents."""
-CALM: Final = _options(seconds=0.5, faults=())
+NO_OTHER_FAULTS: Final = _options(seconds=0.5, faults=())
 TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 KILLED: Final = _options(seconds=2, faults=("kill",))
 PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
@@ -36,12 +36,12 @@ STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
 BACKED_UP: Final = _options(seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP))
 """Keys with different replicas are copied at different moments."""
 FORCED: Final = _options(seconds=0.1, faults=(), features=(BANK, FORCE))
-DARK: Final = _options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
+WITH_BLACKOUTS: Final = _options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
 WHY: Final = "only this workload has transactions"
 CHECKS: Final = ("serial", "bank", "atomic")
 
 
-@mutant("A key that a transaction only reads or watches gets no intent.", CHECKS, CALM, WHY)
+@mutant("A key that a transaction only reads or watches gets no intent.", CHECKS, NO_OTHER_FAULTS, WHY)
 def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     def commit(self: Any, request: CommitRequest, reply: Any) -> None:
         genuine(self, request._replace(reads={}), reply)
@@ -49,7 +49,7 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     genuine = patches.replace(committer.Committer, "commit", commit)
 
 
-@mutant("An intent is stored although its key has changed since it was read.", CHECKS, CALM, WHY)
+@mutant("An intent is stored although its key has changed since it was read.", CHECKS, NO_OTHER_FAULTS, WHY)
 def an_intent_ignores_the_version(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None), step)
@@ -57,7 +57,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("An intent replaces that of another transaction.", CHECKS, CALM, WHY)
+@mutant("An intent replaces that of another transaction.", CHECKS, NO_OTHER_FAULTS, WHY)
 def an_intent_replaces_another(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         if value.pending is not None:
@@ -67,7 +67,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("A transaction commits although its primary has changed.", CHECKS, CALM, WHY)
+@mutant("A transaction commits although its primary has changed.", CHECKS, NO_OTHER_FAULTS, WHY)
 def the_commit_ignores_the_version(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
@@ -90,7 +90,10 @@ def reads_ignore_intents(patches: Patches) -> None:
 
 
 @mutant(
-    "A write of one key goes ahead under an intent.", CHECKS, replace(STALLED, clients=12, features=CALM.features), WHY
+    "A write of one key goes ahead under an intent.",
+    CHECKS,
+    replace(STALLED, clients=12, features=NO_OTHER_FAULTS.features),
+    WHY,
 )
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
@@ -136,7 +139,7 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
 
 @mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), KILLED, WHY)
 def nothing_is_recovered_in_the_background(patches: Patches) -> None:
-    patches.replace(Recovery, "_look", lambda self: None)
+    patches.replace(Recovery, "_check_overdue", lambda self: None)
 
 
 @mutant(
@@ -149,7 +152,7 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
     def restored(key: bytes, body: bytes, body_of: Any, pages: Any = None) -> Any:
         return genuine(key, body, lambda name: None, pages)
 
-    genuine = patches.replace(intents, "restored", restored)
+    genuine = patches.replace(intents, "resolve_for_restore", restored)
 
 
 @mutant("Transactions go on while the nodes copy their stores.", ("backup",), BACKED_UP, WHY)
@@ -163,7 +166,7 @@ def a_trace_is_not_inherited(patches: Patches) -> None:
     patches.replace(proposals, "trace_of", lambda record: 0)
 
 
-@mutant("A transaction commits before its intents are synced.", CHECKS, DARK, WHY)
+@mutant("A transaction commits before its intents are synced.", CHECKS, WITH_BLACKOUTS, WHY)
 def intents_are_not_synced(patches: Patches) -> None:
     def needs_sync(step: Any) -> bool:
         return bool(genuine(step) and step.action != PREPARE)

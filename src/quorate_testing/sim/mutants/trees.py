@@ -39,8 +39,8 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
     async def move(self: Any, *what: Any) -> None:
         pass
 
-    patches.replace(Exchange, "_take", move)
-    patches.replace(Exchange, "_give", move)
+    patches.replace(Exchange, "_merge_peer_records", move)
+    patches.replace(Exchange, "_send_wanted_records", move)
 
 
 @mutant(
@@ -50,7 +50,7 @@ def an_exchange_moves_nothing(patches: Patches) -> None:
     "blocks meet clients' writes while a new member is filled",
 )
 def a_block_overwrites_what_is_there(patches: Patches) -> None:
-    patches.replace(BlockMerge, "_held", lambda self, keys: [None] * len(keys))
+    patches.replace(BlockMerge, "_stored_bodies", lambda self, keys: [None] * len(keys))
 
 
 @mutant(
@@ -64,7 +64,7 @@ def exchanges_go_one_way(patches: Patches) -> None:
     async def run(self: Any) -> Any:
         return await genuine(self) if self._ports.number > self.peer else self.figures
 
-    patches.replace(Exchange, "_give", give)
+    patches.replace(Exchange, "_send_wanted_records", give)
     genuine = patches.replace(Exchange, "run", run)
 
 
@@ -92,7 +92,7 @@ def the_walk_counts_again_what_writes_have_counted(patches: Patches) -> None:
     def update(self: Any, key: bytes, delta: int) -> None:
         self.forests[self.scheme_of(key)].update(key, delta)
 
-    patches.replace(Trees, "_update_with_care", update)
+    patches.replace(Trees, "_update_during_walk", update)
     patches.replace(SavedTrees, "_load", lambda self, head: self._start_journal())
 
 

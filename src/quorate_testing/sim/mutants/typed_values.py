@@ -76,8 +76,8 @@ def what_a_coordinator_has_missed_is_not_reported(patches: Patches) -> None:
     def told(flags: int, *rest: Any) -> Any:
         return None if flags & FLAG_CHANGES_ELEMENTS else genuine(flags, *rest)
 
-    genuine = patches.replace(values, "told", told)
-    patches.replace(replica, "told", told)
+    genuine = patches.replace(values, "conflict_report", told)
+    patches.replace(replica, "conflict_report", told)
 
 
 @mutant("An increment whose answer was lost is handed to another node.", ("cells",), WITH_ELEMENT_CLIENTS, FEW)

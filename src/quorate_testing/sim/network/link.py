@@ -17,7 +17,7 @@ class Link:
     """The current condition of one link, which faults change, and its source of randomness."""
 
     __slots__ = (
-        "_held",
+        "_held_frames",
         "_last_arrival_us",
         "_rng",
         "blocked",
@@ -34,7 +34,7 @@ class Link:
         """`distance_ms` is added to the delay of every frame, whatever the link's condition."""
         self._rng = rng
         self.distance_ms = distance_ms
-        self._held: list[tuple[Connection, bytes, float]] = []
+        self._held_frames: list[tuple[Connection, bytes, float]] = []
         self._last_arrival_us = 0
         self.blocked = False
         self.generation = 0
@@ -76,11 +76,11 @@ class Link:
     def hold(self, connection: Connection, frame: bytes, sent_ms: float) -> None:
         """Buffer a frame that was sent while the link is blocked."""
         assert self.blocked
-        if len(self._held) < HELD_FRAMES_MAX:
-            self._held.append((connection, frame, sent_ms))
+        if len(self._held_frames) < HELD_FRAMES_MAX:
+            self._held_frames.append((connection, frame, sent_ms))
 
     def unblock(self) -> list[tuple[Connection, bytes, float]]:
         """Open the link; returns the frames that were held, in order."""
         self.blocked = False
-        held, self._held = self._held, []
+        held, self._held_frames = self._held_frames, []
         return held

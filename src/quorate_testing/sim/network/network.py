@@ -44,7 +44,7 @@ class Network:
         self._trace = trace
         self._transports: dict[int, SimTransport] = {}
         self._connections: dict[Pair, Connection] = {}
-        self._dialling: dict[Pair, bool] = {}
+        self._pending_dials: dict[Pair, bool] = {}
         self._dial_rngs: dict[Pair, SeededRng] = {}
         self.links: dict[Pair, Link] = {}
         self._members: list[int] = []
@@ -65,7 +65,7 @@ class Network:
                 self.links[source, target] = Link(self._streams.stream("link", source, target), distance_ms)
             pair = _pair(other, member)
             self._dial_rngs[pair] = self._streams.stream("dial", *pair)
-            self._dialling[pair] = False
+            self._pending_dials[pair] = False
         self._members.append(member)
 
     # Processes come and go.
@@ -178,7 +178,7 @@ class Network:
             return
         self.frames_delivered += 1
         receiver.received[source] = receiver.received.get(source, 0) + 1
-        age_ms = connection.arrived(target, sent_ms, receiver.clock.monotonic_ms())
+        age_ms = connection.record_arrival(target, sent_ms, receiver.clock.monotonic_ms())
         self._trace.event(
             self._loop.now_us, target, KIND_FRAME, frame, lambda: f"n{source} → n{target}  {_describe(frame)}"
         )
@@ -192,14 +192,14 @@ class Network:
     # Connections.
 
     def _dial_later(self, pair: Pair, within_ms: float = RECONNECT_DELAY_MAX_MS) -> None:
-        if self._dialling[pair]:
+        if self._pending_dials[pair]:
             return
-        self._dialling[pair] = True
+        self._pending_dials[pair] = True
         delay_ms = within_ms * self._dial_rngs[pair].random()
         self._loop.after_ms(delay_ms, lambda: self._dial(pair))
 
     def _dial(self, pair: Pair) -> None:
-        self._dialling[pair] = False
+        self._pending_dials[pair] = False
         low, high = pair
         ends = [self._transports.get(low), self._transports.get(high)]
         if any(end is None or not end.process.alive for end in ends):

@@ -42,7 +42,7 @@ class Connection:
         ends = list(self.transports.values())
         return first in ends and second in ends and CLOSED not in self.state.values()
 
-    def arrived(self, receiver: int, sent_ms: float, received_ms: float) -> float:
+    def record_arrival(self, receiver: int, sent_ms: float, received_ms: float) -> float:
         """Record the arrival of a frame, and return its age as production computes it. Each time is on its own side's
         clock."""
         self.heard_ms[receiver] = received_ms
@@ -74,7 +74,7 @@ class SimTransport:
         self.peers: list[int] = []
         self.removed: dict[int, bool] = {}
         """The former members that are refused and told of their removal."""
-        self._lingering: dict[int, bool] = {}
+        self._recently_removed: dict[int, bool] = {}
         self._highest = member
         self.listening = False
         """True once the node has called `set_members`."""
@@ -119,8 +119,8 @@ class SimTransport:
         self.listening = True
         self.peers = [member.number for member in members if member.number != self._member]
         gone = {one.number: True for one in departed}
-        self._lingering = {number: True for number in lingering if number in gone}
-        self.removed = {number: True for number in gone if number not in self._lingering}
+        self._recently_removed = {number: True for number in lingering if number in gone}
+        self.removed = {number: True for number in gone if number not in self._recently_removed}
         self._highest = max(self._member, *self.peers, *gone, 0)
         for number in list(self.connections):
             if not self.admits(number):
@@ -129,7 +129,7 @@ class SimTransport:
 
     def admits(self, number: int) -> bool:
         """True if the peer with this member number may connect."""
-        return number in self.peers or number in self._lingering or number > self._highest
+        return number in self.peers or number in self._recently_removed or number > self._highest
 
     def _flush(self) -> None:
         outbox, self._outbox = self._outbox, {}

@@ -41,12 +41,12 @@ class Copies:
         self._disks = disks
         self._read = read
         self._keepers = all_replicas
-        self._staying = staying
+        self._staying_replicas = staying
         self._synced = synced
         self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
         self.leaving: dict[int, bool] = {}
         """Members that are about to be removed, so their copies cannot be relied on."""
-        self.gone: dict[int, bool] = {}
+        self.removed_members: dict[int, bool] = {}
         """Members that were removed."""
         self.redirected: dict[bytes, list[tuple[int, VersionVector]]] = {}
         """For each key, (absent replica, clock) of the hints that were handed to the key's other replicas instead."""
@@ -92,7 +92,7 @@ class Copies:
         return {
             member: len(disk.keys[Space.HINTS])
             for member, disk in self._disks.items()
-            if disk.keys[Space.HINTS] and member not in self.gone
+            if disk.keys[Space.HINTS] and member not in self.removed_members
         }
 
     def hinted_clock(self, member: int, stored_key: bytes, except_home: int) -> VersionVector:
@@ -134,7 +134,7 @@ class Copies:
         }
         data, hints = unsynced[victim]
         hinted = {key[2:] for key in hints}
-        region, absent = self._region_of(victim), {*self.leaving, *self.gone, *lost_too}
+        region, absent = self._region_of(victim), {*self.leaving, *self.removed_members, *lost_too}
         for stored_key, acked in acked_clocks.items():
             if not wiped and stored_key not in data and stored_key not in hinted:
                 continue
@@ -161,7 +161,7 @@ class Copies:
         cut."""
         values = self._disks[member].values
         clocks: list[VersionVector] = []
-        if member in self._staying(stored_key):
+        if member in self._staying_replicas(stored_key):
             stored = data.get(stored_key, values[Space.DATA].get(stored_key))
             clocks.append(self._clock(stored_key, stored))
         for home in self._disks if values[Space.HINTS] else ():

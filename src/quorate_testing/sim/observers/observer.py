@@ -29,7 +29,7 @@ class Observer:
 
     def __init__(self, judges: bool = True) -> None:
         """If `judges` is false, the observer checks nothing, and only passes writes to `on_write`."""
-        self._judges = judges
+        self._checks_writes = judges
         self.dots: dict[bytes, dict[Dot, Sibling]] = {}
         self.violations: list[Violation] = []
         self.lifetimes_changed: dict[tuple[bytes, Dot], bool] = {}
@@ -56,7 +56,7 @@ class Observer:
         def observe(space: Space, key: bytes, old: bytes | None, new: bytes | None) -> None:
             if self.on_write is not None:
                 self.on_write(member, space, key, new)
-            if not self._judges:
+            if not self._checks_writes:
                 return
             if space == Space.DATA:
                 self._on_record_changed(member, key, old, new)

@@ -1,7 +1,7 @@
 """Tracks the rings that the nodes of a simulated cluster adopt, and each key's replicas in them.
 
 During a membership change, a coordinator may use an older ring. So a copy counts if it is on a replica of any recent
-ring (`all_replicas`). But a fault that destroys a disk may rely only on members that stay (`staying`).
+ring (`all_replicas`). But a fault that destroys a disk may rely only on members that stay (`staying_replicas`).
 
 This also checks that no two rings have the same version, and that no node returns to an older ring.
 """
@@ -73,8 +73,8 @@ class Rings:
     def __init__(self, founding: RingValue, now_us: Callable[[], int]) -> None:
         self._now_us = now_us
         self._ids: dict[tuple[int, int], RingValue] = {}
-        self._gone_by: dict[int, tuple[int, int]] = {}
-        self._left: list[tuple[int, int, RingValue]] = []
+        self._ring_in_use: dict[int, tuple[int, int]] = {}
+        self._left_rings: list[tuple[int, int, RingValue]] = []
         """(time, member, ring) for each time that a member moved on from a ring."""
         self._recent: list[KnownRing] = []
         self.violations: list[Violation] = []
@@ -92,15 +92,15 @@ class Rings:
     def ring(self) -> StagedRing:
         return self._recent[-1].metadata.ring
 
-    def adopted(self, number: int, value: RingValue) -> None:
+    def record_adoption(self, number: int, value: RingValue) -> None:
         """Record that a member has adopted the ring `value`."""
-        last = self._gone_by.get(number, (0, 0))
+        last = self._ring_in_use.get(number, (0, 0))
         if value.position < last:
             message = f"n{number} uses the ring {value.position}, but used {last} before"
             self.violations.append(Violation("ring", message))
         if last in self._ids and last != value.position:
-            self._left.append((self._now_us(), number, self._ids[last]))
-        self._gone_by[number] = value.position
+            self._left_rings.append((self._now_us(), number, self._ids[last]))
+        self._ring_in_use[number] = value.position
         known = self._ids.setdefault(value.position, value)
         if known != value:
             self.violations.append(Violation("ring", f"there are two rings of version {value.position}"))
@@ -109,7 +109,7 @@ class Rings:
 
     def forget(self, number: int) -> None:
         """Forget the ring of a member that lost its disk. It may start again with any ring."""
-        self._gone_by.pop(number, None)
+        self._ring_in_use.pop(number, None)
 
     def recent_replicas_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
         """Return the key's replicas in each recent ring in which this member is not one of them."""
@@ -158,7 +158,7 @@ class Rings:
             found.update(dict.fromkeys(placement.write_replicas if region else placement.all_replicas, True))
         return found
 
-    def staying(self, stored_key: bytes) -> list[int]:
+    def staying_replicas(self, stored_key: bytes) -> list[int]:
         """Return the members that are replicas of the key both before and after the newest ring's plan."""
         found: dict[int, bool] = {}
         for region in self.newest.joints:
@@ -188,10 +188,10 @@ class Rings:
     def last_write_wins_until_us(self, bucket: bytes) -> int:
         """Return when a member last used a ring in which `bucket` keeps no siblings. -1 if none ever did."""
         members = {member.number: True for member in self.ring.members}
-        gone_by = [(self._now_us(), number, self._ids[position]) for number, position in self._gone_by.items()]
+        gone_by = [(self._now_us(), number, self._ids[position]) for number, position in self._ring_in_use.items()]
         found = [-1]
         keeps_one: dict[tuple[int, int], bool] = {}
-        for time_us, number, value in self._left + gone_by:
+        for time_us, number, value in self._left_rings + gone_by:
             if value.position not in keeps_one:
                 table = of_value(value).read_table()
                 keeps_one[value.position] = table.properties(bucket).conflicts == "lww"

@@ -63,10 +63,10 @@ class CollectedTombstones:
         self._horizon_ms = horizon_ms
         self._now_us = now_us
         self._known = known
-        self.homes_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
+        self.replicas_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
         """Called with (member, storage key). Returns the key's replicas in the ring that this member uses."""
         self.recent_replicas: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
-        """Like `homes_of`, for each recent ring in which this member is not a replica of the key."""
+        """Like `replicas_of`, for each recent ring in which this member is not a replica of the key."""
         self.has_left: Callable[[int], bool] = lambda member: False
         """Returns True for a former member, which needs only a majority of the replicas to take its data."""
         self.set_back: Callable[[int], bool] = lambda member: False
@@ -105,7 +105,7 @@ class CollectedTombstones:
             if not self._is_dead(old):
                 self._check_outdated_copy_removed(member, key, old)
                 return
-        if new is None and member not in self.homes_of(member, key):
+        if new is None and member not in self.replicas_of(member, key):
             self._check_handover(member, key, old)
             return
         kept = {sibling.dot for sibling in new.siblings} if new is not None else set()
@@ -146,7 +146,7 @@ class CollectedTombstones:
     def _check_outdated_copy_removed(self, member: int, key: bytes, old: Record) -> None:
         """Check the removal of an outdated copy: its events must have been collected, or be on other replicas."""
         left = self.clocks.get(key, {})
-        for other in self.homes_of(member, key):
+        for other in self.replicas_of(member, key):
             known = self._known(other, key) if other != member else {}
             if known is None:
                 return
@@ -156,7 +156,7 @@ class CollectedTombstones:
             self.violations.append(Violation(Check.TOMBSTONES, message))
 
     def _removed(self, member: int, key: bytes, clock: VersionVector) -> None:
-        for other, known in self._replicas_lacking(member, key, clock, self.homes_of(member, key)):
+        for other, known in self._replicas_lacking(member, key, clock, self.replicas_of(member, key)):
             message = f"n{member} removed {key!r} with the clock {clock}, and n{other} knows only {known}"
             self.violations.append(Violation(Check.TOMBSTONES, message))
         self._remember(member, key, clock)

@@ -86,7 +86,7 @@ def measure_registers(
     for operations in registers_of(history, keys, observer, quorum, tombstones).values():
         kinds = {operation.kind for operation in operations}
         if {READ, WRITE} <= kinds:
-            found.add(operations, _judge(operations))
+            found.add(operations, _check_linearizable(operations))
     return found
 
 
@@ -148,7 +148,7 @@ def _event_seen(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
     return next((dot for dot in latest_first if covers(read.clock, dot)), None)
 
 
-def _judge(operations: list[Operation]) -> RegisterVerdict:
+def _check_linearizable(operations: list[Operation]) -> RegisterVerdict:
     if any(operation.value == UNKNOWN_EVENT for operation in operations):
         return RegisterVerdict(UNDECIDED, "a read saw an event that no disk has shown")
     return check_zones(operations)

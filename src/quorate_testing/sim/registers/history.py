@@ -100,7 +100,7 @@ class RegisterVerdict(msgspec.Struct, frozen=True):
     """How many states a search has visited."""
 
 
-def checked(operations: Sequence[Operation]) -> list[Operation]:
+def constraining_operations(operations: Sequence[Operation]) -> list[Operation]:
     """Return the operations that constrain the history: all but failed ones, and reads without a result.
 
     Raises `ValueError` for an impossible operation: one that completes before it is invoked, an ok one without a

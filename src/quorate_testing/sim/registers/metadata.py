@@ -71,32 +71,32 @@ class OperatorLog:
         """`beginnings` has the initial value of each register that does not start as None."""
         self._beginnings = dict(beginnings or {})
         self.orders: list[Order] = []
-        self.sights: list[tuple[str, Operation]] = []
+        self.observations: list[tuple[str, Operation]] = []
         """(register, a read of it, or the end of a plan)."""
-        self._repeated: dict[int, bool] = {}
+        self._retried_orders: dict[int, bool] = {}
         self._newest_us = 0
         self._plan: str | None = None
-        self._under_way: dict[Value, bool] = {}
+        self._seen_plans: dict[Value, bool] = {}
         """Every plan that a newest ring has shown."""
 
-    def invoked(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
+    def record_request(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
         """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`. `by` names the
-        operator and the node. Returns the order's number, for `answered`."""
+        operator and the node. Returns the order's number, for `record_reply`."""
         assert value is not None and value != self._beginnings.get(register), "a value that nobody asked for before"
         assert len(self.orders) < ORDERS_MAX, "a run has so many orders at most"
         self.orders.append(Order(register, value, now_us, moves=moves, by=by))
         return len(self.orders) - 1
 
-    def answered(self, number: int, reply: Admin | Failure, now_us: int) -> None:
+    def record_reply(self, number: int, reply: Admin | Failure, now_us: int) -> None:
         """Record the reply to order `number`. Without a reply, its outcome stays unknown."""
         order = self.orders[number]
         assert order.answered_us is None, "an order is answered once"
         order.answered_us, order.outcome = now_us, outcome_of(reply)
 
-    def repeated(self, number: int) -> None:
+    def record_retry(self, number: int) -> None:
         """Record a retry of order `number`. Both attempts count as one order, and a refusal of either proves nothing,
         because the other may take effect."""
-        self._repeated[number] = True
+        self._retried_orders[number] = True
 
     def newest(self, plan: str | None, properties: Mapping[str, Value], now_us: int) -> None:
         """Record the first adoption of a new ring, with its current `plan` and the value of each setting."""
@@ -106,7 +106,7 @@ class OperatorLog:
             end = Operation(CAS, None, since_us, now_us, expected=self._plan, name=by)
             self._observe(PLANS, end)
         if plan is not None:
-            self._under_way[plan] = True
+            self._seen_plans[plan] = True
         self._plan = plan
         for register, value in {PLANS: plan, **properties}.items():
             self._read(register, value, since_us, now_us, by)
@@ -121,28 +121,28 @@ class OperatorLog:
         self._observe(register, Operation(READ, value, since_us, now_us, name=by))
 
     def _observe(self, register: str, operation: Operation) -> None:
-        assert len(self.sights) < ORDERS_MAX, "a run has so many sights at most"
-        self.sights.append((register, operation))
+        assert len(self.observations) < ORDERS_MAX, "a run has so many sights at most"
+        self.observations.append((register, operation))
 
     def operations(self, register: str, quiet_us: int) -> list[Operation]:
         """Return the history of `register`. All decisions happened before `quiet_us`."""
         found = [
-            self._operation(replace(order, outcome=UNKNOWN) if number in self._repeated else order, quiet_us)
+            self._operation(replace(order, outcome=UNKNOWN) if number in self._retried_orders else order, quiet_us)
             for number, order in enumerate(self.orders)
             if order.register == register
         ]
-        return found + [sight for name, sight in self.sights if name == register]
+        return found + [sight for name, sight in self.observations if name == register]
 
     def registers(self) -> list[str]:
         """Return the names of all registers, in the order of their first use."""
-        names = [order.register for order in self.orders] + [name for name, _ in self.sights]
+        names = [order.register for order in self.orders] + [name for name, _ in self.observations]
         return list(dict.fromkeys(names))
 
     def _operation(self, order: Order, quiet_us: int) -> Operation:
         ends_us = order.answered_us if order.outcome == OK else max(quiet_us - 1, order.invoked_us)
         if order.register != PLANS:
             return Operation(WRITE, order.value, order.invoked_us, ends_us, order.outcome, name=order.by)
-        lasts = order.moves or order.value in self._under_way
+        lasts = order.moves or order.value in self._seen_plans
         value = order.value if lasts else None
         return Operation(CAS, value, order.invoked_us, ends_us, order.outcome, expected=None, name=order.by)
 

@@ -39,7 +39,7 @@ from quorate_testing.sim.registers.history import (
     Operation,
     RegisterVerdict,
     Value,
-    checked,
+    constraining_operations,
 )
 
 STATES_MAX: Final = 100_000
@@ -50,8 +50,8 @@ INCREMENTS_MAX: Final = 8
 
 def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> RegisterVerdict:
     """Check reads, writes, compare-and-sets and increments for linearizability, in at most `states_max` states. Raises
-    `ValueError` as `history.checked` does."""
-    said = checked(operations)
+    `ValueError` as `history.constraining_operations` does."""
+    said = constraining_operations(operations)
     noticed = _ObservedValues(said)
     # An increment may lead to an observed value from only some values. The search finds out which.
     kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be(one.value)]
@@ -88,7 +88,7 @@ class _Search:
         self._states_max = states_max
         self._must = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
         """The operations that have to be done, as a bitmask."""
-        self._seen: set[tuple[int, Value]] = set()
+        self._visited_states: set[tuple[int, Value]] = set()
         self._longest = -1
         self._stuck: tuple[int, Value] = (0, None)
         """The state at the end of the longest valid order so far."""
@@ -97,12 +97,12 @@ class _Search:
         done, value = self._apply_reads(0, None)
         paths: list[Iterator[tuple[int, Value]]] = []
         while done & self._must != self._must:
-            if (done, value) not in self._seen:
-                if len(self._seen) >= self._states_max:
+            if (done, value) not in self._visited_states:
+                if len(self._visited_states) >= self._states_max:
                     text = f"undecided after {self._states_max} states of {len(self._operations)} operations"
-                    return RegisterVerdict(UNDECIDED, text, (), len(self._seen))
-                self._seen.add((done, value))
-                self._note(done, value)
+                    return RegisterVerdict(UNDECIDED, text, (), len(self._visited_states))
+                self._visited_states.add((done, value))
+                self._record_longest(done, value)
                 paths.append(self._next(done, value))
             step = None
             while paths and (step := next(paths[-1], None)) is None:
@@ -110,7 +110,7 @@ class _Search:
             if step is None:
                 return self._violation()
             done, value = step
-        return RegisterVerdict(LINEARIZABLE, states=len(self._seen))
+        return RegisterVerdict(LINEARIZABLE, states=len(self._visited_states))
 
     def _candidates(self, done: int) -> list[int]:
         """Return the operations that may come next, because no remaining operation completed before they were
@@ -162,7 +162,7 @@ class _Search:
                 if operation.outcome == OK or self._noticed.may_be(after):
                     yield self._apply_reads(done | 1 << index, after)
 
-    def _note(self, done: int, value: Value) -> None:
+    def _record_longest(self, done: int, value: Value) -> None:
         length = (done & self._must).bit_count()
         if length > self._longest:
             self._longest, self._stuck = length, (done, value)
@@ -176,7 +176,7 @@ class _Search:
         )
         text += " goes on from there or from elsewhere; next might come: "
         text += "; ".join(operation.text() for operation in stuck[:OFFENDERS_SHOWN_MAX])
-        return RegisterVerdict(NOT_LINEARIZABLE, text, tuple(stuck), len(self._seen))
+        return RegisterVerdict(NOT_LINEARIZABLE, text, tuple(stuck), len(self._visited_states))
 
 
 def _fits(operation: Operation, value: Value) -> bool:

@@ -50,7 +50,7 @@ from quorate_testing.sim.registers.history import (
     Operation,
     RegisterVerdict,
     Value,
-    checked,
+    constraining_operations,
 )
 
 LONG_AGO_US = -(1 << 62)
@@ -90,7 +90,7 @@ class Zone(msgspec.Struct, frozen=True):
 def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
     """Check reads and unique writes for linearizability. The verdict is undecided if a value was written twice, or if
     there is a compare-and-set. Raises `ValueError` as `checked` does."""
-    said = checked(operations)
+    said = constraining_operations(operations)
     writes: dict[Value, Operation] = {None: INITIAL_WRITE}
     reads: dict[Value, list[Operation]] = {}
     for operation in said:
@@ -112,7 +112,7 @@ def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
             return _violation(f"a read returned a value that was never written: {first.text()}", first)
         if first.ends_us < write.invoked_us:
             return _violation(f"a read returned a value before it was written: {_show((first, write))}", first, write)
-    return _judge(
+    return _check_linearizable(
         [_zone(value, write, reads.get(value, [])) for value, write in writes.items() if _took_effect(write, reads)]
     )
 
@@ -131,7 +131,7 @@ def _zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
     )
 
 
-def _judge(zones: list[Zone]) -> RegisterVerdict:
+def _check_linearizable(zones: list[Zone]) -> RegisterVerdict:
     """Check conditions 2 and 3 of the module's docstring."""
     forward = sorted((zone for zone in zones if zone.forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
     for before, after in pairwise(forward):

@@ -17,7 +17,7 @@ LONG_BATCH_RUNS = 100
 OPERATIONS_MIN = 50
 """A run with fewer acknowledged operations counts as idle."""
 
-EXPECTED: dict[str, tuple[str, ...]] = {
+EXPECTED_STATES: dict[str, tuple[str, ...]] = {
     "a hint is kept": ("hints_kept",),
     "a hint goes home": ("hints_delivered",),
     "a hint goes to the other replicas": ("hints_redirected",),
@@ -92,25 +92,29 @@ ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COU
 
 def states_of(outcome: Outcome) -> dict[str, int]:
     """Return how often this run reached each state. Omits states that it never reached."""
-    return {state: times for state in EXPECTED if (times := _times(EXPECTED[state], outcome.reached, outcome.faults))}
+    return {
+        state: times
+        for state in EXPECTED_STATES
+        if (times := _times(EXPECTED_STATES[state], outcome.reached, outcome.faults))
+    }
 
 
 def _times(names: Iterable[str], *counts: Mapping[str, int]) -> int:
     return sum(one.get(name, 0) for name in names for one in counts)
 
 
-def injected(faults: Mapping[str, int]) -> int:
+def injected_count(faults: Mapping[str, int]) -> int:
     """Return the number of injected faults, without withheld faults and follow-up notes."""
     return _times(ALL_KINDS, faults)
 
 
-def unreached(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
+def unreached_states(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
     """Return the expected states that were never reached. Empty unless the batch was long and had every kind of
     fault."""
     if options.workload != "storage" or runs < LONG_BATCH_RUNS or set(options.faults) != set(KINDS):
         return []
     reached = set(states)
-    return [state for state in EXPECTED if state not in reached]
+    return [state for state in EXPECTED_STATES if state not in reached]
 
 
 def idle_reason(outcome: Outcome, options: SimOptions) -> str:
@@ -120,7 +124,7 @@ def idle_reason(outcome: Outcome, options: SimOptions) -> str:
         return f"only {acknowledged} operations were acknowledged"
     if options.workload == "mixed":
         return ""  # Some seeds have no faults on purpose.
-    if options.faults and not injected(outcome.faults):
+    if options.faults and not injected_count(outcome.faults):
         return "no fault happened although faults were enabled"
     if options.faults and not any(times for name, times in outcome.reached.items() if name not in PLAIN):
         return "no node counted anything but plain requests"

@@ -21,7 +21,7 @@ from quorate_testing.sim.runner.batch import run_batch
 
 SEEDS_MAX: Final = 200
 """A mutant that survives this many seeds counts as not found."""
-RANGES_APART: Final = 100_000
+RANGE_DISTANCE: Final = 100_000
 """The distance between the first seeds of two searches."""
 
 
@@ -40,7 +40,7 @@ class SearchResult(msgspec.Struct, frozen=True):
     """The options that replay `seed`, including the mutant."""
 
 
-def hunt(
+def search_seeds(
     mutant: Mutant,
     seeds: Sequence[int],
     jobs: int = 1,
@@ -76,8 +76,8 @@ def search_ranges(
     on_progress: Callable[[int], None] = lambda tried: None,
 ) -> list[SearchResult]:
     """Run `ranges` searches (at least one), each with its own range of seeds."""
-    starts = [first_seed + place * RANGES_APART for place in range(ranges)]
-    return [hunt(mutant, range(start, start + seeds_max), jobs, on_progress) for start in starts]
+    starts = [first_seed + place * RANGE_DISTANCE for place in range(ranges)]
+    return [search_seeds(mutant, range(start, start + seeds_max), jobs, on_progress) for start in starts]
 
 
 def median_seeds(hunts: Sequence[SearchResult]) -> float | None:

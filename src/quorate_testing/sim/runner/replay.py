@@ -49,7 +49,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
     if options.features:
         words.append(f"--features '{','.join(options.features)}'")
     if options.faults != defaults.faults:
-        words.append(f"--faults '{_abbreviated(options.faults)}'")
+        words.append(f"--faults '{_abbreviate_kinds(options.faults)}'")
     if options.skipped:
         words.append(f"--skip {format_fault_ranges(options.skipped)}")
     assert {*_DIRECT, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
@@ -58,7 +58,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
     return " ".join(words)
 
 
-def _abbreviated(kinds: tuple[str, ...]) -> str:
+def _abbreviate_kinds(kinds: tuple[str, ...]) -> str:
     text = f",{','.join(kinds)},"
     for name, members in SETS.items():
         text = text.replace(f",{','.join(members)},", f",{name},")

@@ -50,7 +50,7 @@ class ShrinkResult(msgspec.Struct, frozen=True):
     """True if no further step shrinks the run. False if `runs_max` was reached first."""
 
 
-class _Exhausted(Exception):
+class _OutOfRuns(Exception):
     pass
 
 
@@ -82,7 +82,7 @@ class Shrinker:
                 if self.options == before:
                     complete = True
                     break
-        except _Exhausted:
+        except _OutOfRuns:
             pass
         return ShrinkResult(self.options, self.outcome, self.runs, complete)
 
@@ -92,7 +92,7 @@ class Shrinker:
         try:
             for index, outcome in enumerate(outcomes):
                 if self.runs == self._runs_max:
-                    raise _Exhausted
+                    raise _OutOfRuns
                 self.runs += 1
                 failing = any(violation.check == self.check for violation in outcome.violations)
                 if failing:
@@ -134,7 +134,7 @@ class Shrinker:
             parts = min(parts, len(left))
             chunks = [left[len(left) * i // parts : len(left) * (i + 1) // parts] for i in range(parts)]
             # Skip the last faults first, because most of a run comes after the damage.
-            candidates = [self._skipping(chunk) for chunk in reversed(chunks)]
+            candidates = [self._options_skipping(chunk) for chunk in reversed(chunks)]
             if self._first_failing(candidates) < 0:
                 if parts == len(left):
                     return
@@ -142,7 +142,7 @@ class Shrinker:
             elif parts > 2:
                 parts = max(2, parts - 1)
 
-    def _skipping(self, names: Iterable[str]) -> SimOptions:
+    def _options_skipping(self, names: Iterable[str]) -> SimOptions:
         known = dict.fromkeys((*self.options.skipped, *names))
         return self._changed(skipped=tuple(known))
 

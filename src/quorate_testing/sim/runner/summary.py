@@ -15,7 +15,7 @@ import msgspec
 from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.runner.batch import Difference
-from quorate_testing.sim.runner.coverage import idle_reason, injected, states_of, unreached
+from quorate_testing.sim.runner.coverage import idle_reason, injected_count, states_of, unreached_states
 from quorate_testing.sim.runner.replay import replay_command
 
 SEEDS_LISTED_MAX = 1_000
@@ -98,7 +98,7 @@ class Summary(msgspec.Struct, kw_only=True):
         self.runs += 1
         self.cluster_hours += outcome.virtual_ms / MS_PER_HOUR
         self.events += outcome.events
-        self.faults_injected += injected(outcome.faults)
+        self.faults_injected += injected_count(outcome.faults)
         self.operations_total += sum(times for what, times in outcome.operations.items() if what != "put repeated")
         add_counts(self.operations, outcome.operations)
         add_counts(self.faults, outcome.faults)
@@ -107,10 +107,10 @@ class Summary(msgspec.Struct, kw_only=True):
         add_counts(self.states, states_of(outcome))
         self.nodes[outcome.nodes] = self.nodes.get(outcome.nodes, 0) + 1
         self.durability[outcome.durability] = self.durability.get(outcome.durability, 0) + 1
-        self.unreached = unreached(self.states, self.runs, self.options)
-        self._judge(outcome, difference)
+        self.unreached = unreached_states(self.states, self.runs, self.options)
+        self._classify_run(outcome, difference)
 
-    def _judge(self, outcome: Outcome, difference: Difference | None) -> None:
+    def _classify_run(self, outcome: Outcome, difference: Difference | None) -> None:
         for violation in outcome.violations:
             self.violations[violation.check] = self.violations.get(violation.check, 0) + 1
         if difference is not None:

@@ -46,7 +46,7 @@ PENDING_REQUESTS_MAX = 100_000
 
 MARK = "!!!"
 """Marks the point where a check found a violation."""
-FOUND = "violation found by"
+VIOLATION_PREFIX = "violation found by"
 """The prefix of the lines that list all violations at the end."""
 
 LEGEND = """\
@@ -82,7 +82,7 @@ class Transcript:
         """Clients whose current request concerns the key."""
         self._pending_requests: dict[tuple[int, int], None] = {}
         """(sender, id) of the peer requests about the key that await a reply."""
-        self.found: list[tuple[int, str]] = []
+        self.all_violations: list[tuple[int, str]] = []
         """(time in microseconds, text) of each violation, in the order of discovery."""
         simulation.trace.watch = self.event
         if DISK in self._subjects:
@@ -90,7 +90,7 @@ class Transcript:
 
     def event(self, time_us: int, actor: int, kind: int, content: bytes, line: Callable[[], str]) -> None:
         """Handle one event. The arguments are those of `Trace.event`."""
-        self.look(time_us)
+        self.print_new_violations(time_us)
         if _SUBJECT_OF[kind] not in self._subjects:
             return
         if kind in (KIND_FRAME, KIND_LOST):
@@ -102,18 +102,18 @@ class Transcript:
         elif kind == KIND_FAULT or not self._keys:
             self._print_line(time_us, line())
 
-    def look(self, time_us: int) -> None:
+    def print_new_violations(self, time_us: int) -> None:
         """Print the violations found since the last call."""
-        found = self._simulation.found()
-        if len(found) == len(self.found):
+        found = self._simulation.all_violations()
+        if len(found) == len(self.all_violations):
             return
-        known = [text for _, text in self.found]
+        known = [text for _, text in self.all_violations]
         for violation in found:
             text = f"{check_name(violation.check)}: {violation.message}"
             if text in known:
                 known.remove(text)  # A violation that is found twice is printed twice.
                 continue
-            self.found.append((time_us, text))
+            self.all_violations.append((time_us, text))
             self._print_line(time_us, f"{MARK} {text}")
 
     def _print_line(self, time_us: int, text: str) -> None:
@@ -201,7 +201,7 @@ def run_with_transcript(
         transcript = Transcript(simulation, write, about, only)
         write(LEGEND)
         outcome = simulation.run()
-        transcript.look(simulation.loop.now_us)
-    for time_us, text in transcript.found[:VIOLATIONS_MAX]:
-        write(f"{FOUND} {time_us / 1000:.3f} ms  {text}")
+        transcript.print_new_violations(simulation.loop.now_us)
+    for time_us, text in transcript.all_violations[:VIOLATIONS_MAX]:
+        write(f"{VIOLATION_PREFIX} {time_us / 1000:.3f} ms  {text}")
     return outcome

@@ -86,7 +86,7 @@ class Workers(Generic[Task, Result]):
         exhausted = False
         while True:
             while not exhausted and given - yielded < self._jobs * TASKS_AHEAD_PER_JOB:
-                worker = self._idle()
+                worker = self._idle_worker()
                 if worker is None:
                     break
                 index, task = next(waiting, (-1, None))
@@ -104,7 +104,7 @@ class Workers(Generic[Task, Result]):
             else:
                 self._collect(call, found)
 
-    def _idle(self) -> _Worker | None:
+    def _idle_worker(self) -> _Worker | None:
         for worker in self._workers:
             if worker.ticket is None:
                 return worker

@@ -55,7 +55,7 @@ class Client:
         self._think_min_ms = 20.0 * pace
         self._think_mean_ms = rng.uniform(60.0, 180.0) * pace
 
-    def think(self) -> None:
+    def schedule_request(self) -> None:
         if self._next_overwrite is not None:
             delay_ms = self.rng.uniform(0.0, OVERWRITE_DELAY_MAX_MS)
         else:
@@ -86,7 +86,7 @@ class Client:
             workload.send(self, node, KeysRequest(bucket, b"", LISTED_MAX, "", timeout_ms), None)
             return
         if kind < (0.2 if cold else 0.4):
-            r = workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 0, 1, 2, 3)))
+            r = workload.quorum_for(bucket, rng.choice((0, 0, 0, 0, 0, 0, 0, 1, 2, 3)))
             request = GetRequest(bucket, key, r, timeout_ms)
             self._workload.send(self, node, request, None)
             return
@@ -105,7 +105,7 @@ class Client:
         delete = rng.chance(deletes)
         operation = self.number << 32 | self._written if delete or rng.chance(0.5) else 0
         context, source, answered = self._choose_context(stored_key, style)  # An immediate overwrite has no context.
-        w = self._workload.fixed(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
+        w = self._workload.quorum_for(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
         strict = rng.chance(0.1)
         lifetime = rng.random()
         ttl_ms = 200 + rng.below(TTL_MAX_MS) if lifetime < 0.1 else 0 if lifetime < 0.15 else -1
@@ -129,7 +129,7 @@ class Client:
             delete=delete,
             operation=operation,
             context=without_unread_strings(context).clock if context is not None else None,
-            w=self._workload.fixed(bucket, w or cluster.defaults.w),
+            w=self._workload.quorum_for(bucket, w or cluster.defaults.w),
             strict=strict or bucket in self._workload.strict_buckets,
             invoked_us=cluster.loop.now_us,
             session=self.number,
@@ -165,13 +165,13 @@ class Client:
             if isinstance(result, GetResult) and attempt is not None:
                 self._on_read(request, result, attempt, now_us)
             self._workload.count("get ok" if isinstance(result, GetResult) else "get unanswered")
-            self.think()
+            self.schedule_request()
             return
         if isinstance(request, KeysRequest):
             if isinstance(result, KeysPage) and attempt is not None:
                 self._on_listed(request, result, attempt, now_us)
             self._workload.count("list ok" if isinstance(result, KeysPage) else "list unanswered")
-            self.think()
+            self.schedule_request()
             return
         assert entry is not None and isinstance(request, PutRequest)
         unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
@@ -199,7 +199,7 @@ class Client:
                 10 + self.rng.below(200), lambda: self._workload.send(self, self._any_node(), request, entry)
             )
         else:
-            self.think()
+            self.schedule_request()
 
     def _on_acknowledged(self, attempt: Attempt | None, entry: WriteEntry, result: PutResult) -> None:
         assert attempt is not None, "only a node acknowledges"
@@ -223,7 +223,7 @@ class Client:
 
     def _on_read(self, request: GetRequest, result: GetResult, attempt: Attempt, now_us: int) -> None:
         stored_key = self._workload.cluster.locate(request.bucket, request.key)
-        r = self._workload.fixed(request.bucket, request.r or self._workload.cluster.defaults.r)
+        r = self._workload.quorum_for(request.bucket, request.r or self._workload.cluster.defaults.r)
         read = ReadEntry(
             stored_key,
             r,

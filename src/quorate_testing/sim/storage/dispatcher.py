@@ -58,10 +58,10 @@ class Attempt:
         "invoked_us",
         "node",
         "number",
-        "patience",
         "process",
         "request",
         "sound",
+        "timeout_timer",
         "wall_ms",
     )
 
@@ -75,7 +75,7 @@ class Attempt:
         self.wall_ms = 0
         """The time on the slowest wall clock when the request was sent."""
         self.clock_moves = 0
-        self.patience: Timer | None = None
+        self.timeout_timer: Timer | None = None
         self.sound = True
         """True if the node was healthy when the request was sent. The availability check uses this."""
         self.done = False
@@ -154,11 +154,11 @@ class Dispatcher:
         """Send no new requests, but still wait for those in flight."""
         self.issuing = False
 
-    def rest(self) -> None:
+    def pause_requests(self) -> None:
         """Send no new requests until `resume`."""
         self.resting = True
 
-    def fixed(self, bucket: bytes, quorum: int) -> int:
+    def quorum_for(self, bucket: bytes, quorum: int) -> int:
         """Return `quorum` (an r or w), or 0 for the bucket's own setting if that changes during the run."""
         return 0 if bucket in self.changing else quorum
 
@@ -174,7 +174,7 @@ class Dispatcher:
         joins."""
         if not self.cluster.layout.regions:
             return ""
-        served = {one.own.region: True for one in self.cluster.machines.values() if one.served and not one.gone}
+        served = {one.own.region: True for one in self.cluster.machines.values() if one.served and not one.is_removed}
         wanted = [REGIONS[client % len(REGIONS)], *REGIONS[client % 2 :], *REGIONS]
         return next((region for region in wanted if region in served), REGIONS[0])
 
@@ -205,7 +205,7 @@ class Dispatcher:
         if not region:
             return list(machines)
         near = [number for number, machine in machines.items() if machine.own.region == region]
-        return [number for number in near if not machines[number].gone] or near
+        return [number for number in near if not machines[number].is_removed] or near
 
     def choose_node(self, client: int, rng: SeededRng) -> int:
         """Return a random node that is ready, or any node if none is."""
@@ -240,7 +240,7 @@ class Dispatcher:
         attempt = Attempt(self._attempts, node, process, request, entry)
         attempt.invoked_us = loop.now_us
         attempt.wall_ms, attempt.clock_moves = self.cluster.earliest_wall_ms(), self.cluster.clock_moves
-        attempt.sound = self._availability is None or self._availability.sound(node)
+        attempt.sound = self._availability is None or self._availability.is_healthy(node)
         self._pending.setdefault(node, {})[attempt.number] = (client, attempt)
         if entry is not None:
             entry.attempts_open += 1
@@ -273,7 +273,7 @@ class Dispatcher:
 
         process.at_true_time(loop.now_us + 50 + (0 if self.bursts else client.rng.below(200)), deliver)
         patience_ms = request.timeout_ms + REPLY_MARGIN_MS
-        attempt.patience = loop.after_ms(patience_ms, lambda: self._on_timeout(client, node, attempt))
+        attempt.timeout_timer = loop.after_ms(patience_ms, lambda: self._on_timeout(client, node, attempt))
 
     def _with_large_value(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
         """Return the put, with a large value in some seeds. All attempts of a write have the same value."""
@@ -332,7 +332,7 @@ class Dispatcher:
 
     def _on_reply(self, client: Caller, node: int, attempt: Attempt, result: Result) -> None:
         if attempt.done:
-            if self._pending.get(node, {}).get(attempt.number) is None and attempt.patience is None:
+            if self._pending.get(node, {}).get(attempt.number) is None and attempt.timeout_timer is None:
                 self.violations.append(Violation("reply", f"n{node} answered twice: {attempt.request}"))
             return
         self.trace.event(
@@ -342,14 +342,14 @@ class Dispatcher:
             _encode(result),
             lambda: f"n{node} → c{client.number}  {describe_result(result)}",
         )
-        if attempt.patience is not None:
-            attempt.patience.cancel()
-            attempt.patience = None
+        if attempt.timeout_timer is not None:
+            attempt.timeout_timer.cancel()
+            attempt.timeout_timer = None
         if self._availability is not None and isinstance(attempt.request, PutRequest) and isinstance(result, Failure):
             strict = attempt.request.strict or attempt.request.bucket in self.strict_buckets
             w = attempt.request.w or self.cluster.defaults.w
             if not strict:
-                self.violations += self._availability.judge(node, w, attempt.sound, result)
+                self.violations += self._availability.check_failure(node, w, attempt.sound, result)
         self._finish(client, node, attempt, result)
 
     def _on_timeout(self, client: Caller, node: int, attempt: Attempt) -> None:
@@ -361,8 +361,8 @@ class Dispatcher:
     def _on_death(self, node: int) -> None:
         pending = self._pending.pop(node, {})
         for client, attempt in pending.values():
-            if attempt.patience is not None:
-                attempt.patience.cancel()
+            if attempt.timeout_timer is not None:
+                attempt.timeout_timer.cancel()
             self._finish(client, node, attempt, None)
 
     def _finish(self, client: Caller, node: int, attempt: Attempt, result: Result | None) -> None:

@@ -100,11 +100,11 @@ class ElementClient:
         self._place = place
         self._workload = workload
         self._history = history
-        self._counted = dict.fromkeys(COUNTERS, 0)
+        self._counter_totals = dict.fromkeys(COUNTERS, 0)
         self._assigned = 0
         self._entry: ElementWriteEntry | None = None
 
-    def think(self) -> None:
+    def schedule_request(self) -> None:
         self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
@@ -120,11 +120,11 @@ class ElementClient:
             return
         if key in COLLECTIONS:
             change = self._change_of(COLLECTIONS[key])
-        elif self._counted[key] < INCREMENTS_MAX:
-            self._counted[key] += 1
+        elif self._counter_totals[key] < INCREMENTS_MAX:
+            self._counter_totals[key] += 1
             change = Change(ADD, COUNTERS[key], 1_000**self._place)
         else:
-            self.think()
+            self.schedule_request()
             return
         storage_key = workload.cluster.locate(BUCKET_ELEMENTS, key)
         region = workload.region_of(self.number)
@@ -158,10 +158,10 @@ class ElementClient:
         region = workload.served_by(attempt.node, key) if attempt is not None else ""
         if isinstance(request, GetRequest):
             if isinstance(result, GetResult):
-                seen = shown(request.key, with_all_elements(workload.cluster.written_pages(), result))
+                seen = state_of_read(request.key, with_all_elements(workload.cluster.written_pages(), result))
                 self._history.reads.append(ElementReadEntry(key, invoked_us, now_us, *seen, region=region))
             workload.count("cells read" if isinstance(result, GetResult) else "cells not read")
-            self.think()
+            self.schedule_request()
             return
         own = self._entry
         assert own is not None
@@ -169,7 +169,7 @@ class ElementClient:
         if isinstance(result, PutResult):
             workload.count("cells changed")
             own.acknowledged, own.ended_us, own.region = True, now_us, region
-            seen = answered(own.change, result)
+            seen = state_of_write(own.change, result)
             self._history.reads.append(ElementReadEntry(own.storage_key, invoked_us, now_us, *seen, own, region))
             workload.cluster.observer.acknowledged_clock(own.storage_key, result.context.clock)
         elif result is None or (isinstance(result, Failure) and result.kind == "unknown"):
@@ -177,14 +177,14 @@ class ElementClient:
         else:
             workload.count("cells not changed")
             self._history.by_key[own.storage_key].remove(own)
-        self.think()
+        self.schedule_request()
 
 
 Seen = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
 """The `sum`, `members` and `fields` of an `ElementReadEntry`."""
 
 
-def shown(key: bytes, result: GetResult) -> Seen:
+def state_of_read(key: bytes, result: GetResult) -> Seen:
     """Return the state that a read shows."""
     elements = result.collection.elements if result.collection is not None else ()
     there = {kind + name: value for kind in (HASH, SET) for name, value in values(elements_of_type(elements, kind))}
@@ -199,7 +199,7 @@ def shown(key: bytes, result: GetResult) -> Seen:
     return None, {name: name in there for name in names}, fields
 
 
-def answered(change: Change, result: PutResult) -> Seen:
+def state_of_write(change: Change, result: PutResult) -> Seen:
     """Return the state that a write's reply shows: the new sum, or that nothing needed to change."""
     if change.action == CLEAR:
         return None, {}, {}
@@ -219,7 +219,7 @@ def check_elements(
     violations = []
     for key, record in finals.items():
         result = got(record, 0, 0)
-        read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *shown(split_storage_key(key)[2], result))
+        read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *state_of_read(split_storage_key(key)[2], result))
         # A remove on replicas that have lost the member does not cover it, so another replica brings it back.
         knowing = strict and not history.lost_since(key, 0)
         violations += _check_read(read, elements.by_key.get(key, []), knowing, "in the end")

@@ -63,12 +63,12 @@ class RegisterHistory:
         self.by_key: dict[bytes, list[Operation]] = {}
         self.names: list[tuple[bytes, bytes]] = []
         """(bucket, key) of all keys that were used."""
-        self._used: dict[bytes, bool] = {}
+        self._used_keys: dict[bytes, bool] = {}
 
     def begin(self, storage_key: bytes, key: bytes, operation: Operation) -> int:
         """Add an operation to the key's history, and return its index."""
-        if key not in self._used:
-            self._used[key] = True
+        if key not in self._used_keys:
+            self._used_keys[key] = True
             self.names.append((BUCKET_REGISTERS, key))
         history = self.by_key.setdefault(storage_key, [])
         history.append(operation)
@@ -76,10 +76,10 @@ class RegisterHistory:
 
     def read(self, storage_key: bytes, result: GetResult, invoked_us: int, now_us: int) -> None:
         """Record the final read of a key, which belongs to no client."""
-        self.by_key[storage_key].append(Operation(READ, shown(result), invoked_us, now_us, name="in the end"))
+        self.by_key[storage_key].append(Operation(READ, value_of(result), invoked_us, now_us, name="in the end"))
 
 
-def shown(result: GetResult) -> Value:
+def value_of(result: GetResult) -> Value:
     """Return the key's value. Siblings are a bug here, and give a tuple that matches no write."""
     values = [int(sibling.value) for sibling in result.siblings]
     return tuple(values) if len(values) > 1 else values[0] if values else None
@@ -115,7 +115,7 @@ class RegisterClient:
         self.rng = rng
         self.resting = False
         self._workload = workload
-        self._seen: dict[bytes, tuple[Context, Value]] = {}
+        self._latest_seen: dict[bytes, tuple[Context, Value]] = {}
         """The latest context and value that the client has seen for each key."""
         self._written = 0
         self._attempts = 0
@@ -124,7 +124,7 @@ class RegisterClient:
         self._key = b""
         self._place = 0
 
-    def think(self) -> None:
+    def schedule_request(self) -> None:
         self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
@@ -169,8 +169,8 @@ class RegisterClient:
         elif rng.chance(0.1):
             exchange = Change(changes.EXCHANGE, b"", put.value)
             return replace(put, value=b"", operation=0, changes=(exchange,)), operation
-        if kind < 0.75 and key in self._seen:
-            context, value = self._seen[key]
+        if kind < 0.75 and key in self._latest_seen:
+            context, value = self._latest_seen[key]
             return replace(put, context=context, condition=IF_UNCHANGED), replace(operation, expected=value)
         if kind < 0.85 and not put.delete:
             return replace(put, condition=IF_ABSENT), replace(operation, expected=None)
@@ -203,13 +203,13 @@ class RegisterClient:
                 assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
                 value = self._previous_value(result.before)
                 history.append(replace(history[self._place], kind=READ, value=value, outcome=OK))
-                if _is_met(request.condition, operation.expected, value):
+                if _condition_holds(request.condition, operation.expected, value):
                     history.append(_as_failed_condition(history[self._place]))
         else:
             assert isinstance(request, PutRequest)
             self._on_failure(request, result, history)
             return
-        self.think()
+        self.schedule_request()
 
     def _with_result(self, operation: Operation, result: PutResult, now_us: int) -> Operation:
         """Return the operation, updated with its reply."""
@@ -225,13 +225,13 @@ class RegisterClient:
             assert before is None or isinstance(before, bytes), "a string was exchanged"
             expected = None if before is None else int(before)
         if result.context.clock:  # Redis commands return no context.
-            self._seen[self._key] = (result.context, value)
+            self._latest_seen[self._key] = (result.context, value)
         return replace(operation, kind=CAS, value=value, expected=expected, completed_us=now_us, outcome=OK)
 
     def _previous_value(self, result: GetResult) -> Value:
         """Return the previous value that the reply reports."""
-        value = shown(result)
-        self._seen[self._key] = (result.context, value)
+        value = value_of(result)
+        self._latest_seen[self._key] = (result.context, value)
         return value
 
     def _on_failure(self, request: PutRequest, result: Result | None, history: list[Operation]) -> None:
@@ -251,10 +251,10 @@ class RegisterClient:
         if not self._in_doubt:
             now_us = workload.now_us
             history[self._place] = replace(history[self._place], completed_us=now_us, outcome=FAILED)
-        self.think()
+        self.schedule_request()
 
 
-def _is_met(condition: int, expected: Value, found: Value) -> bool:
+def _condition_holds(condition: int, expected: Value, found: Value) -> bool:
     """True if a write with `condition` should have succeeded on the value `found`. An absent key proves nothing,
     because it may have been deleted since the context was read."""
     if condition == IF_UNCHANGED:

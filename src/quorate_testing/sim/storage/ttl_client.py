@@ -27,7 +27,7 @@ class TtlClient:
         self._workload = workload
         self.resting = False
 
-    def think(self) -> None:
+    def schedule_request(self) -> None:
         self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
@@ -60,7 +60,7 @@ class TtlClient:
             }
             workload.history.lifetimes.append(LifetimeEntry(key, invoked_us, request.expiry_ms, changed))
         workload.count("lifetime ok" if isinstance(result, ExpiryResult) else "lifetime unanswered")
-        self.think()
+        self.schedule_request()
 
 
 def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list[Violation]:

@@ -33,7 +33,7 @@ from quorate_testing.sim.storage.ttl_client import check_lifetimes
 from quorate_testing.sim.storage.workload import Workload
 
 
-class Judge:
+class RunChecker:
     """Runs the checks of one run, and collects their `violations`."""
 
     def __init__(
@@ -67,11 +67,11 @@ class Judge:
             (bucket, key) for bucket in workload.buckets for key in dict.fromkeys(workload.keys + workload.cold_keys)
         ] + [*workload.element_names, *workload.registers.names]
 
-    def unlike(self) -> list[tuple[bytes, bytes]]:
+    def differing_keys(self) -> list[tuple[bytes, bytes]]:
         """The keys whose replicas differ."""
         return [name for name in self.names() if not self._same(name)]
 
-    def alike(self) -> bool:
+    def replicas_agree(self) -> bool:
         """True if all replicas of every key are equal."""
         return all(self._same(name) for name in self.names())
 
@@ -100,7 +100,7 @@ class Judge:
             if number not in cluster.rings.write_replicas(key)
         ]
 
-    def dead(self) -> list[tuple[int, bytes]]:
+    def collectable_records(self) -> list[tuple[int, bytes]]:
         """Return (member, storage key) of records with a sibling that is due for collection."""
         horizon_ms = self._cluster.earliest_wall_ms() - self._cluster.options.grace_ms
         return [
@@ -132,7 +132,7 @@ class Judge:
         rings = self._cluster.rings
         self._last_write_wins_until_us = {bucket: rings.last_write_wins_until_us(bucket) for bucket, _ in self.names()}
         finals = {
-            self._cluster.locate(bucket, key): self._judge_key(bucket, key, writes) for bucket, key in self.names()
+            self._cluster.locate(bucket, key): self._check_key(bucket, key, writes) for bucket, key in self.names()
         }
         for name in self._workload.registers.names:  # `check_registers` checks the values of these keys.
             del finals[self._cluster.locate(*name)]
@@ -143,7 +143,7 @@ class Judge:
             )
         for number in self._cluster.awaited():
             self.check_trees(self._cluster.machines[number], "in the end")
-        self._judge_history(writes, finals)
+        self._check_history(writes, finals)
         pages = self._cluster.written_pages()
         counted = {
             key: unpaged(pages, finals[key])
@@ -155,7 +155,7 @@ class Judge:
         self.violations += found
         self.counts.update({f"keys without conflicts: {verdict}": keys for verdict, keys in verdicts.items()})
 
-    def _judge_key(self, bucket: bytes, key: bytes, writes: dict[bytes, list[WriteEntry]]) -> Record:
+    def _check_key(self, bucket: bytes, key: bytes, writes: dict[bytes, list[WriteEntry]]) -> Record:
         """Check the final state of one key, and return its final record."""
         cluster, observer = self._cluster, self._observer
         stored_key = cluster.locate(bucket, key)
@@ -165,11 +165,11 @@ class Judge:
             if number not in replicas:
                 bodies[number] = cluster.stored(number, stored_key)
         self.violations += checkers.check_replicas_equal(stored_key, replicas, bodies)
-        final = readable_record(stored_key, cluster.stored(replicas[0], stored_key)) or checkers.NOTHING
+        final = readable_record(stored_key, cluster.stored(replicas[0], stored_key)) or checkers.EMPTY_RECORD
         mine = writes.get(stored_key, [])
         whole = cluster.tombstones.with_collected(stored_key, final)
         self.violations += check_lifetimes(self._workload.history, stored_key, whole)
-        w_min = self._workload.fixed(bucket, cluster.defaults.w if self._changes.removals else 1)
+        w_min = self._workload.quorum_for(bucket, cluster.defaults.w if self._changes.removals else 1)
         until_us = self._last_write_wins_until_us[bucket]
         self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us)
         self.violations += checkers.check_no_resurrection(mine, final, observer)
@@ -177,22 +177,22 @@ class Judge:
         self.violations += checkers.check_no_retry_in_final_record(mine, final)
         return final
 
-    def _judge_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
+    def _check_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
         history, observer, tombstones = self._workload.history, self._observer, self._cluster.tombstones
         n, r = self._cluster.defaults.n, self._cluster.defaults.r
         quorum_min = r if self._changing else 1
         for part in history.by_region():
-            self._judge_quorums(part, finals, quorum_min)
+            self._check_quorum_guarantees(part, finals, quorum_min)
         self.violations += checkers.check_replies(history, writes, observer)
         self.violations += checkers.check_no_retry_in_replies(history)
         self.violations += checkers.check_listings(history, writes, observer, n)
         self.violations += checkers.check_failed_never_appears(history, observer, finals)
         findings = check_sessions(history, observer, n, tombstones, quorum_min, finals)
         self.violations += findings.violations
-        self._judge_registers(finals)
+        self._check_linearizability(finals)
         self.counts.update({f"session pairs: {guarantee}": pairs for guarantee, pairs in findings.pairs.items()})
 
-    def _judge_quorums(self, history: History, finals: dict[bytes, Record], quorum_min: int) -> None:
+    def _check_quorum_guarantees(self, history: History, finals: dict[bytes, Record], quorum_min: int) -> None:
         """Check the guarantees that need overlapping quorums, on the history of one region."""
         observer, tombstones = self._observer, self._cluster.tombstones
         n, w = self._cluster.defaults.n, self._cluster.defaults.w
@@ -208,7 +208,7 @@ class Judge:
         name = "values that a later write may have replaced"
         self.counts[name] = self.counts.get(name, 0) + asked
 
-    def _judge_registers(self, finals: dict[bytes, Record]) -> None:
+    def _check_linearizability(self, finals: dict[bytes, Record]) -> None:
         """Measure how many keys were linearizable, and check that the cluster's metadata was."""
         cluster, history, choices = self._cluster, self._workload.history, self._choices
         buckets = set(choices.strict_buckets) & set(choices.last_write_wins)

@@ -63,7 +63,7 @@ class Workload(Dispatcher):
             for place in range(register_clients)
         ]
 
-    def stakes(self) -> WorkloadData:
+    def workload_data(self) -> WorkloadData:
         keys = [*self.keys, *self.cold_keys]
         return WorkloadData(
             self.history, self.promised, self.registers.names, lambda rng: (rng.choice(self.buckets), rng.choice(keys))
@@ -72,9 +72,9 @@ class Workload(Dispatcher):
     def start(self) -> None:
         self.issuing = True
         for client in self._clients:
-            client.think()
+            client.schedule_request()
 
-    def quiet(self) -> bool:
+    def is_quiet(self) -> bool:
         """True if all clients are paused, with no request in flight or awaiting a retry."""
         return self.resting and all(client.resting for client in self._clients)
 
@@ -83,7 +83,7 @@ class Workload(Dispatcher):
         for client in self._clients:
             if client.resting:
                 client.resting = False
-                client.think()
+                client.schedule_request()
 
     def promised(self) -> dict[bytes, VersionVector]:
         """Return, for each key, a clock that covers its acknowledged writes. This includes writes in flight, which may

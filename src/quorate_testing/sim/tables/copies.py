@@ -48,7 +48,7 @@ class StreamCopy:
         for change in [record["dynamodb"] for record in page.value["Records"]]:
             name = name_of(change["Keys"])
             if (before := self.items.pop(name, None)) != change.get("OldImage"):
-                self._table.violated("stream", f"the record {change} does not follow {before}")
+                self._table.report_violation("stream", f"the record {change} does not follow {before}")
             if "NewImage" in change:
                 self.items[name] = change["NewImage"]
             after = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": change["SequenceNumber"]}

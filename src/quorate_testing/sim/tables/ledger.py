@@ -26,7 +26,7 @@ BUCKET: Final = bucket_of(NAME)
 GROUPS: Final = ("a", "b", "c")
 ACCOUNTS: Final = [f"{'pq'[number % 2]}/account{number}" for number in range(4)]
 LISTS: Final = ["r/list0", "s/list1"]
-OTHERS: Final = [f"{'pqrs'[number % 4]}/other{number}" for number in range(12)]
+OTHER_KEYS: Final = [f"{'pqrs'[number % 4]}/other{number}" for number in range(12)]
 INDEXES: Final = {"by_group": ("g", "n"), "local": ("pk", "n"), "added": ("g", "sk")}
 SMALL_TABLES_MAX: Final = 2
 _KINDS: Final = {"pk": "S", "sk": "S", "g": "S", "n": "N"}
@@ -97,7 +97,7 @@ class Ledger:
         if (await self._sdk.call(rng, "UpdateTable", request, expected="ValidationException")).ok:
             self._indexes.append("added")
 
-    async def turn(self, rng: SeededRng) -> None:
+    async def take_turn(self, rng: SeededRng) -> None:
         forms = [*[self._transfer] * 3, *[self._append] * 2, *[self._overwrite] * 2, self._add_up, self._find_new_item]
         if self._small_tables < SMALL_TABLES_MAX and rng.chance(0.03):
             await self._find_new_table(rng)
@@ -123,7 +123,7 @@ class Ledger:
         self._appends[mark] = (await self._sdk.call(rng, "TransactWriteItems", request)).outcome
 
     async def _overwrite(self, rng: SeededRng) -> None:
-        key = key_of(rng.choice(OTHERS))
+        key = key_of(rng.choice(OTHER_KEYS))
         if rng.chance(0.3):
             await self._sdk.call(rng, "DeleteItem", {"TableName": NAME, "Key": key})
         else:
@@ -140,7 +140,7 @@ class Ledger:
     def _check_sum(self, accounts: list[Document]) -> None:
         self._table.count("sums checked")
         if total := sum([int(account["n"]["N"]) for account in accounts]):
-            self._table.violated("bank", f"the accounts hold {total}, not 0: {accounts}")
+            self._table.report_violation("bank", f"the accounts hold {total}, not 0: {accounts}")
 
     async def _find_new_item(self, rng: SeededRng) -> None:
         name, index = f"new{next(self._table.numbers)}", rng.choice(self._indexes)
@@ -148,7 +148,7 @@ class Ledger:
         if (await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})).ok:
             found = await self._sdk.items(rng, "Query", _query(index, {"S": name}, 10))
             if found not in (None, [item]):
-                self._table.violated("index", f"{index} has {found}, and not {item}")
+                self._table.report_violation("index", f"{index} has {found}, and not {item}")
 
     async def _find_new_table(self, rng: SeededRng) -> None:
         self._small_tables += 1
@@ -177,7 +177,9 @@ class Ledger:
             return False
         for check, copy in copies.items():
             for name in sorted(name for name in copy | scanned if copy.get(name) != scanned.get(name)):
-                self._table.violated(check, f"the copy has {copy.get(name)} for {name}, not {scanned.get(name)}")
+                self._table.report_violation(
+                    check, f"the copy has {copy.get(name)} for {name}, not {scanned.get(name)}"
+                )
         for (index, value), found in zip(queries, results, strict=True):
             self._check_query(index, value, found or [], scanned)
         self._check_sum([scanned[name] for name in ACCOUNTS if name in scanned])
@@ -198,10 +200,12 @@ class Ledger:
         wanted = [item for item in scanned.values() if item.get(partition_key) == value and sort_key in item]
         order = [int(item["n"]["N"]) if sort_key == "n" else item["sk"]["S"] for item in found]
         if sorted(found, key=name_of) != sorted(wanted, key=name_of) or order != sorted(order):
-            self._table.violated("index", f"{index} has {found} for {value}, and a scan has {wanted}")
+            self._table.report_violation("index", f"{index} has {found} for {value}, and a scan has {wanted}")
 
     def _check_appends(self, scanned: dict[str, Document]) -> None:
         counts = Counter([mark["S"] for name in LISTS if name in scanned for mark in scanned[name]["marks"]["L"]])
         for mark, outcome in self._appends.items():
             if not (outcome == OK) <= counts[mark] <= (outcome != FAILED):
-                self._table.violated("once", f"the append of {mark} is {outcome}, and was done {counts[mark]} times")
+                self._table.report_violation(
+                    "once", f"the append of {mark} is {outcome}, and was done {counts[mark]} times"
+                )

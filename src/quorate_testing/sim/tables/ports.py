@@ -62,11 +62,11 @@ class TablePorts:
             def run(attempt: Attempt | None) -> Operation[service.Reply]:
                 return service.respond(Call(Session(server.database), server.catalog, attempt=attempt), target, body)
 
-            return msgspec.json.encode((await server.retries.once("", headers, body, run)).document)
+            return msgspec.json.encode((await server.retries.run_once("", headers, body, run)).document)
 
         if number and target.endswith(("TransactWriteItems", "UpdateItem")):
             self._on_transaction(number)
-        reply = await self.at(number, rng, f"{target.partition('.')[2]} {body.decode()}", respond)
+        reply = await self.run_at(number, rng, f"{target.partition('.')[2]} {body.decode()}", respond)
         return None if reply is None else msgspec.json.decode(reply, type=Document)
 
     async def changes(self, rng: SeededRng, bucket: bytes, cursor: str, limit: int) -> FeedPage | None:
@@ -89,7 +89,9 @@ class TablePorts:
         """Run an operation of the data layer at any node. None: it has failed."""
         return await self._perform_at(self._any_node(rng), rng, what, operation)
 
-    async def agreed(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
+    async def result_at_all_members(
+        self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
+    ) -> T | None:
         """The result of an operation at every member. None: one has failed, or they differ."""
         members = [number for number in self._ready_nodes() if number in self._cluster.awaited()] or [0]
         results = [await self._perform_at(number, rng, what, operation) for number in members]
@@ -102,10 +104,10 @@ class TablePorts:
             session = Session(server.database)
             return await session.outcome(operation(session, server.node))
 
-        result = await self.at(number, rng, what, run)
+        result = await self.run_at(number, rng, what, run)
         return None if isinstance(result, Failure) else result
 
-    async def at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
+    async def run_at(self, number: int, rng: SeededRng, what: str, run: Callable[[Server], Operation[T]]) -> T | None:
         """Run an operation at one node. Returns None if the node is down, or does not reply in time."""
         machine = self._cluster.machines.get(number)
         if machine is None or machine.node is None or (process := machine.process) is None:

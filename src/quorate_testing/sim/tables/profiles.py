@@ -30,7 +30,7 @@ class Profiles:
         self._table = table
         self.feed = FeedCopy(ports, table, BUCKET)
 
-    async def turn(self, rng: SeededRng) -> None:
+    async def take_turn(self, rng: SeededRng) -> None:
         value = json.dumps({"city": rng.choice(CITIES), "number": next(self._table.numbers)}).encode()
         key = rng.choice(KEYS)
         request = PutRequest(BUCKET, key, delete=True) if rng.chance(0.25) else PutRequest(BUCKET, key, value)
@@ -42,18 +42,18 @@ class Profiles:
     async def audit(self, rng: SeededRng) -> bool:
         """Compare the index and the feed with a listing, in each region. Returns False if a read has failed, or the
         replicas are still converging."""
-        before = await self._ports.agreed(rng, "read the profiles", _read_all)
+        before = await self._ports.result_at_all_members(rng, "read the profiles", _read_all)
         if before is None or not await self.feed.read(rng):
             return False
         if await self._ports.perform(rng, "read the profiles", _read_all) != before:
             return False
         values, hits = before
         if self.feed.values != values:
-            self._table.violated("feed", f"the copy has {self.feed.values}, and the bucket {values}")
+            self._table.report_violation("feed", f"the copy has {self.feed.values}, and the bucket {values}")
         for city, found in hits.items():
             wanted = sorted(key for key in values if any(json.loads(one)["city"] == city for one in values[key]))
             if found != wanted:
-                self._table.violated("index", f"the index has {found} for {city}, and a listing has {wanted}")
+                self._table.report_violation("index", f"the index has {found} for {city}, and a listing has {wanted}")
         return True
 
 

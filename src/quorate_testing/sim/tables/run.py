@@ -61,23 +61,23 @@ class TableLoad(Bursts):
     def names(self) -> list[tuple[bytes, bytes]]:
         return [(ledger.BUCKET, DESCRIPTION_KEY), *[(profiles.BUCKET, key) for key in profiles.KEYS]]
 
-    def stakes(self) -> WorkloadData:
-        return super().stakes()._replace(register_names=_StoredNames(self._cluster))
+    def workload_data(self) -> WorkloadData:
+        return super().workload_data()._replace(register_names=_StoredNames(self._cluster))
 
-    def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+    def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
         """Each request of the turn chooses its own node."""
         game = self.profiles if rng.chance(PROFILE_SHARE) else self.ledger
-        self.begin(game.turn(SeededRng(rng.below(1 << 31))), done)
+        self.begin(game.take_turn(SeededRng(rng.below(1 << 31))), done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
         """Do nothing, because the clients' retries already contend for held keys."""
 
     def begin(self, operation: Operation[Any], done: Callable[[Any], None] = lambda _: None) -> None:
         def end(result: object) -> None:
-            self.under_way -= 1
+            self.turns_in_flight -= 1
             done(result)
 
-        self.under_way += 1
+        self.turns_in_flight += 1
         steps.run(operation, end)
 
     def start(self) -> None:
@@ -130,14 +130,14 @@ class TableSimulation(Phases[TableLoad]):
 
     def _heal(self) -> None:
         cluster = self.cluster
-        self.wait(lambda: not self.load.under_way, "a request is never answered")
-        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster did not settle")
+        self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")
+        self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
         self.wait(
             lambda: not cluster.copies.hint_counts() and not cluster.bootstrap(),
             "hints were not delivered, or stores did not bootstrap",
         )
 
-    def _judge(self) -> None:
+    def _run_checks(self) -> None:
         self._retry_until_done(self.load.ledger.audit, "the table cannot be read")
         self._retry_until_done(self.load.profiles.audit, "the profiles cannot be read")
         self._check_leftovers()
@@ -150,4 +150,4 @@ class TableSimulation(Phases[TableLoad]):
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + 1000 * AUDIT_INTERVAL_MS * len(results))
             self.load.begin(attempt(self._rng), results.append)
-            self.wait(lambda: not self.load.under_way, "a request is never answered")
+            self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")

@@ -56,7 +56,7 @@ class Sdk:
             answer = Answer(UNKNOWN if error == TEMPORARY[0] else answer.outcome, error)
             if error not in TEMPORARY:
                 if error != expected:
-                    self._table.violated("reply", f"{operation} {request} → {reply}")
+                    self._table.report_violation("reply", f"{operation} {request} → {reply}")
                 break
             self._table.count("retries")
             await self._link.pause(rng.uniform(0, 25 * 2**attempt))

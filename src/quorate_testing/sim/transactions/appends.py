@@ -34,11 +34,11 @@ class Appends:
         self.keys = [_key(number) for number in range(keys_at_once)]
         self.history: list[Transaction] = []
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         """Leave tombstones on some keys."""
         return (yield from self._table.multi([("SET", self.keys[0], ""), ("DEL", self.keys[0])])).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         self._turns += 1
         if self._turns % self._turns_per_key == 0:
             self.keys.append(_key(len(self.keys)))
@@ -53,7 +53,9 @@ class Appends:
         if form == "single":
             return self._single(self._table, self.history, plan)
         if form == "watch":
-            return self._watching(rng.sample(keys, 1 + rng.below(min(2, len(keys)))), plan[: 1 + rng.below(3)], rng)
+            return self._run_with_watch(
+                rng.sample(keys, 1 + rng.below(min(2, len(keys)))), plan[: 1 + rng.below(3)], rng
+            )
         if form == "mget" and strings:
             return self._record(self.history, [(key, 0) for key in strings], self._table.command("MGET", *strings))
         return self._record(self.history, plan, self._table.atomically(_commands(plan), rng))
@@ -65,7 +67,7 @@ class Appends:
 
         return self._record(history, plan, send())
 
-    def _watching(self, watched: Sequence[str], plan: Plan, rng: SeededRng) -> Dialogue[None]:
+    def _run_with_watch(self, watched: Sequence[str], plan: Plan, rng: SeededRng) -> Dialogue[None]:
         """If `EXEC` succeeds, the reads after `WATCH` are a part of the transaction."""
         if not (yield from self._table.command("WATCH", *watched)).ok:
             return
@@ -102,7 +104,7 @@ class Appends:
         if table.blackout_us >= 0:
             history = after_blackout(history, table.blackout_us)
         for anomaly in anomalies(history)[:ANOMALIES_SHOWN]:
-            table.violated(CHECK, f"{anomaly.kind}: {anomaly.evidence}")
+            table.report_violation(CHECK, f"{anomaly.kind}: {anomaly.evidence}")
         return True
 
 

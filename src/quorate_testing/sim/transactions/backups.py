@@ -33,10 +33,10 @@ class Backup(NamedTuple):
     """The merged records, with their intents."""
     pages: PageSet
 
-    def restored(self, bucket: str) -> list[tuple[bytes, bytes]]:
+    def restored_records(self, bucket: str) -> list[tuple[bytes, bytes]]:
         """Return (key, body) of a bucket's records, as `quorate restore` sends them."""
         return [
-            (key, intents.restored(key, body, self.bodies.get, self.pages))
+            (key, intents.resolve_for_restore(key, body, self.bodies.get, self.pages))
             for (of_bucket, key), body in self.bodies.items()
             if of_bucket == bucket.encode()
         ]
@@ -46,7 +46,7 @@ class BackupRun:
     """One attempt. `backup` stays None if the command would have reported that writes may be missing."""
 
     def __init__(self, scene: FaultContext, act: FaultInstance) -> None:
-        self._scene = scene
+        self._fault_context = scene
         self._act = act
         self._cluster = cluster = scene.cluster
         self._began_us = cluster.loop.now_us
@@ -57,15 +57,15 @@ class BackupRun:
             if (machine := cluster.machines[number]).node is not None and _can_copy(cluster, machine)
         }
         self._parts: dict[int, list[StoredRecord]] = {}
-        self._lacking: dict[int, list[int]] = {}
-        self._draining = len(self._nodes)
+        self._missing_partitions: dict[int, list[int]] = {}
+        self._nodes_draining = len(self._nodes)
         self.backup: Backup | None = None
-        scene.note(act, "backup", f"begins on {[*self._nodes]}")
+        scene.trace_action(act, "backup", f"begins on {[*self._nodes]}")
         for number, node in self._nodes.items():
-            self._at(number, 0.0, lambda node=node: node.backup_pause.drain(self._drained))  # type: ignore[misc]
+            self._run_at(number, 0.0, lambda node=node: node.backup_pause.drain(self._on_drained))  # type: ignore[misc]
         self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze)
 
-    def _at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
+    def _run_at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
         """Run `step` in a node's process. A node that is down or paused is left out."""
 
         def do() -> None:
@@ -77,9 +77,9 @@ class BackupRun:
 
         self._cluster.loop.after_ms(delay_ms, do)
 
-    def _drained(self, _: None) -> None:
-        self._draining -= 1
-        if not self._draining and self._timeout.callback is not None:
+    def _on_drained(self, _: None) -> None:
+        self._nodes_draining -= 1
+        if not self._nodes_draining and self._timeout.callback is not None:
             self._timeout.cancel()
             self._freeze()
 
@@ -119,10 +119,10 @@ class BackupRun:
 
         timeout = self._cluster.loop.after_ms(spread_ms + DRAIN_LIMIT_MS, go_on)
         for number in sorted(awaited):
-            self._at(number, spread_ms * self._act.rng.random(), partial(step, number, partial(done, number)))
+            self._run_at(number, spread_ms * self._act.rng.random(), partial(step, number, partial(done, number)))
 
     def _copy(self, number: int, done: Callable[[object], None], lacking: list[int]) -> None:
-        self._lacking[number] = lacking
+        self._missing_partitions[number] = lacking
         part = self._parts[number] = []
         for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items()):
             with suppress(DamagedRecord):
@@ -131,18 +131,20 @@ class BackupRun:
 
     def _finish(self) -> None:
         nodes = self._nodes
-        unfilled = {number: {*node.bootstrap.partitions, *self._lacking[number]} for number, node in nodes.items()}
+        unfilled = {
+            number: {*node.bootstrap.partitions, *self._missing_partitions[number]} for number, node in nodes.items()
+        }
         if (
             self._cluster.ring.version != self._ring.ring.version
             or any(node.backup_pause.lapsed for node in nodes.values())
             or uncovered_partitions(self._ring, unfilled)
         ):
-            self._scene.withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
+            self._fault_context.withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
             return
         pages = self._cluster.written_pages()
         merged = merged_records([self._parts[one] for one in nodes], merge=lambda _, *copies: synced(pages, *copies))
         self.backup = Backup(self._began_us, {split_storage_key(key)[1:]: body for key, body in merged}, pages)
-        self._scene.note(self._act, "backup done", f"by {[*nodes]}")
+        self._fault_context.trace_action(self._act, "backup done", f"by {[*nodes]}")
 
 
 def _can_copy(cluster: Cluster, machine: Machine) -> bool:

@@ -24,11 +24,11 @@ class Bank:
         self._table = table
         self.keys = spread("account", accounts)
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         words = [word for key in self.keys for word in (key, str(TOTAL))]
         return (yield from self._table.multi([("MSET", *words), ("DEL", *self.keys[1:])])).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         table, (source, target), amount = self._table, rng.sample(self.keys, 2), 1 + rng.below(50)
         form = rng.choice(("add", "add", "watch", "close", "touch", "read", "read"))
         if form == "add":
@@ -64,7 +64,7 @@ class Bank:
         if answer.ok:
             table.count("sums checked")
             if (total := sum(int(balance or 0) for balance in answer.value)) != TOTAL:
-                table.violated(CHECK, f"the accounts hold {total}, not {TOTAL}: {answer.value}")
+                table.report_violation(CHECK, f"the accounts hold {total}, not {TOTAL}: {answer.value}")
         return answer.ok
 
 

@@ -23,8 +23,8 @@ SPREADS_MS: Final = (0.0, 0.0, 5.0)
 """How far apart the machines may stop."""
 LOSSES: Final = ("all", "all", "some", "none")
 """How much of its unsynced writes a disk loses."""
-LOOK_INTERVAL_MS: Final = 0.2
-LOOKS_MAX: Final = 100
+POLL_INTERVAL_MS: Final = 0.2
+POLLS_MAX: Final = 100
 ABSENCES_MS: Final = (20.0, 500.0)
 LONG_ABSENCE_MS: Final = 22_000.0
 """After some blackouts, one machine stays off for this long, and the others go on without it."""
@@ -33,10 +33,10 @@ LONG_ABSENCE_MS: Final = 22_000.0
 class Blackouts:
     def __init__(self, faults: Faults, table: Table) -> None:
         self._faults = faults
-        self._scene = faults.scene
+        self._fault_context = faults.scene
         self._cluster = faults.scene.cluster
         self._table = table
-        self._named = 0
+        self._names_given = 0
         self._next: FaultInstance | None = None
         """None until the cluster has recovered from the last blackout."""
         self._next_us = 0
@@ -48,55 +48,57 @@ class Blackouts:
         if self._is_aiming or loop.now_us < self._next_us or not self._can_cut_power():
             return
         if fault is None:
-            self._named += 1
-            self._next = fault = self._scene.occurrence(f"b{self._named}")
+            self._names_given += 1
+            self._next = fault = self._fault_context.occurrence(f"b{self._names_given}")
             self._next_us = loop.now_us + int(1000 * (fault.rng.exponential(PAUSE_MS) if fault else PAUSE_MS))
             return
         self._is_aiming = True
         if fault.rng.chance(0.25):
             loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._inject, fault))
         else:
-            self._await_commit(fault, LOOKS_MAX)
+            self._await_commit(fault, POLLS_MAX)
 
     def _await_commit(self, fault: FaultInstance, looks: int) -> None:
         """Wait for a commit, because random times rarely fall between a commit and the resolution of its intents."""
         if members_with_needed_commit_records(self._cluster):
             self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._inject, fault))
         elif looks:
-            self._cluster.loop.after_ms(LOOK_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
+            self._cluster.loop.after_ms(POLL_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
         else:
             self._is_aiming = False
 
     def _can_cut_power(self) -> bool:
         """False while a store is bootstrapping: a blackout on top of a lost disk needs an operator."""
-        if not self._scene.running or self._faults.skipping or self._cluster.bootstrap():
+        if not self._fault_context.running or self._faults.skipping or self._cluster.bootstrap():
             return False
-        return all(self._cluster.remembers(number) for number in self._cluster.present())
+        return all(self._cluster.remembers(number) for number in self._cluster.present_machines())
 
     def _inject(self, fault: FaultInstance) -> None:
         self._is_aiming, self._next = False, None
         if not self._can_cut_power():
             return
-        rng, present = fault.rng, self._cluster.present()
+        rng, present = fault.rng, self._cluster.present_machines()
         if (marked := members_with_needed_commit_records(self._cluster)) and rng.chance(0.6):  # The worst case.
             spread_ms, losses = 0.0, {number: "none" if number in marked else "all" for number in present}
         else:
             victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))
             spread_ms, losses = rng.choice(SPREADS_MS), {number: rng.choice(LOSSES) for number in victims}
-        self._scene.note(fault, BLACKOUT, f"of {sorted(losses)}")
+        self._fault_context.trace_action(fault, BLACKOUT, f"of {sorted(losses)}")
         absent = rng.choice(sorted(losses)) if rng.chance(0.3) else 0
         for number, loss in losses.items():
-            self._scene.later(spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault))
+            self._fault_context.later(
+                spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault)
+            )
 
     def _cut(self, number: int, loss: str, stays_off: bool, fault: FaultInstance) -> None:
-        scene, cluster = self._scene, self._cluster
+        scene, cluster = self._fault_context, self._cluster
         if not cluster.machines[number].up:
             return
         if loss == "none":
             cluster.machines[number].disk.write_back()
         if not scene.survives_power_loss:
             self._table.blackout_us = cluster.loop.now_us
-        scene.note(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
+        scene.trace_action(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
         scene.later(
             LONG_ABSENCE_MS if stays_off else fault.rng.uniform(*ABSENCES_MS),
             lambda: self._faults.processes.start(number),

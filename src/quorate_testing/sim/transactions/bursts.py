@@ -18,7 +18,7 @@ TURNS_PER_S: Final = 16
 """Average rate of all clients together. Turns come in bursts, so even a few transactions often conflict."""
 BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
 CONTENTION_THINK_MS: Final = 30.0
-PATIENCE_MS: Final = 2_000
+CLIENT_TIMEOUT_MS: Final = 2_000
 """After this long, a client continues on another connection, but still records the late reply."""
 OVERDUE_MAX: Final = 4
 """Maximum number of overdue requests for each client."""
@@ -47,7 +47,7 @@ class Bursts(ABC):
         self._burst_ms = rng.choice(BURSTS_MS)
         self._spread_ms = rng.choice((0.5, 3.0, 15.0))
         self._issuing = self._resting = False
-        self.under_way = 0
+        self.turns_in_flight = 0
         self.on_transaction: Callable[[int], None] = lambda number: None
         """Called with the node to which a client is sending a request on several keys."""
 
@@ -56,34 +56,34 @@ class Bursts(ABC):
         """(bucket, key) of all keys so far."""
 
     @abstractmethod
-    def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        """Begin a turn at a node that is ready. It counts in `under_way`."""
+    def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        """Begin a turn at a node that is ready. It counts in `turns_in_flight`."""
 
     @abstractmethod
     def touch(self, key: str, rng: SeededRng) -> None:
         """Write a key without changing its value. That aborts a transaction which holds it for too long."""
 
-    def stakes(self) -> WorkloadData:
+    def workload_data(self) -> WorkloadData:
         return WorkloadData(History(), dict, self.names(), lambda rng: rng.choice(self.names()))
 
     def start(self) -> None:
         self._issuing = True
         for rng in self._clients:
-            self._think(rng)
+            self._schedule_turn(rng)
 
     def stop(self) -> None:
         self._issuing = False
 
-    def rest(self) -> None:
+    def pause_requests(self) -> None:
         self._resting = True
 
     def resume(self) -> None:
         self._resting = False
 
-    def quiet(self) -> bool:
-        return self._resting and not self.under_way
+    def is_quiet(self) -> bool:
+        return self._resting and not self.turns_in_flight
 
-    def _think(self, rng: SeededRng) -> None:
+    def _schedule_turn(self, rng: SeededRng) -> None:
         """Wait for the next turn of this burst, or for the next burst."""
         turns_per_burst = TURNS_PER_S * self._burst_ms / 1000 / len(self._clients)
         wait_ms = rng.exponential(CONTENTION_THINK_MS if self._contends else self._spread_ms)
@@ -96,21 +96,21 @@ class Bursts(ABC):
         if not self._issuing:
             return
         number = self.any_node(rng)
-        if self._resting or not number or self.under_way >= OVERDUE_MAX * len(self._clients):
-            self._cluster.loop.after_ms(self._burst_ms, lambda: self._think(rng))
+        if self._resting or not number or self.turns_in_flight >= OVERDUE_MAX * len(self._clients):
+            self._cluster.loop.after_ms(self._burst_ms, lambda: self._schedule_turn(rng))
             return
 
         def go_on(_: object = None) -> None:
             if patience.callback is not None:
                 patience.cancel()
-                self._think(rng)
+                self._schedule_turn(rng)
 
-        patience = self._cluster.loop.after_ms(PATIENCE_MS, lambda: self._think(rng))
-        self.turn(number, rng, go_on)
+        patience = self._cluster.loop.after_ms(CLIENT_TIMEOUT_MS, lambda: self._schedule_turn(rng))
+        self.take_turn(number, rng, go_on)
 
     def any_node(self, rng: SeededRng) -> int:
         """Return a random node that is ready, or 0 if there is none."""
         return rng.choice([number for number, machine in self._cluster.machines.items() if machine.ready] or [0])
 
-    def _tell(self, client: int, kind: int, line: str) -> None:
+    def _trace_client(self, client: int, kind: int, line: str) -> None:
         self._trace.event(self._cluster.loop.now_us, -client, kind, line.encode(), lambda: line)

@@ -19,7 +19,7 @@ from quorate_testing.sim.transactions.features import CONTENTION
 from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
 
 CALLBACKS_MAX: Final = 30
-LOOK_INTERVAL_MS_MAX: Final = 20.0
+POLL_INTERVAL_MS_MAX: Final = 20.0
 ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
 FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
 """The possible faults. Each occurs only if the options allow its kind."""
@@ -28,27 +28,31 @@ FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one
 class CoordinatorFaults:
     def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, options: SimOptions) -> None:
         self._faults = faults
-        self._scene = faults.scene
+        self._fault_context = faults.scene
         self._load = load
         self._rng = rng
-        self._blows = [blow for blow in FAULT_KINDS if blow in options.faults]
+        self._fault_kinds = [blow for blow in FAULT_KINDS if blow in options.faults]
         self._mean_interval_ms = 250.0 if CONTENTION in options.features else rng.choice((700.0, 1_500.0, 3_000.0))
         self._next_us = 0
-        self._named = 0
+        self._names_given = 0
         self.counts: dict[str, int] = {}
         self.on_struck_after_commit: Callable[[FaultInstance], None] = lambda fault: None
 
     def on_transaction(self, number: int) -> None:
         """A request is about to reach node `number`."""
-        cluster = self._scene.cluster
+        cluster = self._fault_context.cluster
         process = cluster.machines[number].process
-        if not (self._blows and self._scene.running) or cluster.loop.now_us < self._next_us or process is None:
+        if (
+            not (self._fault_kinds and self._fault_context.running)
+            or cluster.loop.now_us < self._next_us
+            or process is None
+        ):
             return
-        self._named += 1
-        fault = self._scene.occurrence(f"t{self._named}")
+        self._names_given += 1
+        fault = self._fault_context.occurrence(f"t{self._names_given}")
         if fault is None:
             return
-        blow, step = fault.rng.choice(self._blows), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
+        blow, step = fault.rng.choice(self._fault_kinds), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
         if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.25):
             process.call_before_callback(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._inject(number, blow, fault))
         else:
@@ -57,22 +61,22 @@ class CoordinatorFaults:
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
         """Poll at growing intervals until the transaction reaches `step`. A transaction without intents gets no
         fault."""
-        cluster = self._scene.cluster
+        cluster = self._fault_context.cluster
         if cluster.loop.now_us < self._next_us:
             return
         if progress(cluster, number) == step:
             strike()
-        elif interval_ms < LOOK_INTERVAL_MS_MAX:
+        elif interval_ms < POLL_INTERVAL_MS_MAX:
             cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.1 * interval_ms))
 
     def _inject(self, number: int, blow: str, fault: FaultInstance) -> None:
-        scene, cluster = self._scene, self._scene.cluster
+        scene, cluster = self._fault_context, self._fault_context.cluster
         process = cluster.machines[number].process
         if not scene.running or self._faults.skipping or process is None or not process.alive:
             return
         self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
-        others = [other for other in cluster.present() if other != number]
+        others = [other for other in cluster.present_machines() if other != number]
         reached = progress(cluster, number)
         step = f"coordinator struck {reached}"
         self.counts[step] = self.counts.get(step, 0) + 1
@@ -88,7 +92,7 @@ class CoordinatorFaults:
         elif blow == "one way":
             scene.block([(other, number) for other in others], for_ms)
         else:
-            self._faults.processes.hit(number, blow, fault)
-        scene.note(fault, blow, f"n{number}, a coordinator")
+            self._faults.processes.inject_at(number, blow, fault)
+        scene.trace_action(fault, blow, f"n{number}, a coordinator")
         if reached == AFTER_COMMIT:
             self.on_struck_after_commit(fault)

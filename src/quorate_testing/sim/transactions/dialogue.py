@@ -49,10 +49,10 @@ class Scenario(Protocol):
 
     keys: list[str]
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         """Write the initial values. Returns True on success."""
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         """Run one transaction or command."""
 
     def audit(self, table: Table) -> Dialogue[bool]:
@@ -82,7 +82,7 @@ class Table:
     def count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
-    def violated(self, check: str, message: str) -> None:
+    def report_violation(self, check: str, message: str) -> None:
         if self.backup_began_us is not None:
             check, message = "backup", f"{check}: {message}"
         self.violations.append(Violation(check, f"at {self.now_us() / 1000:.1f} ms, {message}"))
@@ -99,9 +99,9 @@ class Table:
         """Run commands in `MULTI`. The outcome is also `FAILED` if a watched key has changed."""
         *_, reply = yield [("MULTI",), *commands, ("EXEC",)]
         if reply is None:
-            return self._counted("multi", Answer(FAILED))
+            return self._count_answer("multi", Answer(FAILED))
         if isinstance(reply, list) and any(isinstance(one, hiredis.ReplyError) for one in reply):
-            self.violated("reply", f"a transaction was done in part: {commands} → {reply}")
+            self.report_violation("reply", f"a transaction was done in part: {commands} → {reply}")
             return Answer(UNKNOWN)
         return self._answer("multi", commands, reply)
 
@@ -119,13 +119,13 @@ class Table:
 
     def _answer(self, kind: str, request: object, reply: Any) -> Answer:
         if not isinstance(reply, hiredis.ReplyError):
-            return self._counted(kind, Answer(OK, reply))
+            return self._count_answer(kind, Answer(OK, reply))
         code = str(reply).split()[0]
         if code != "UNKNOWN" and code not in NOT_DONE:
-            self.violated("reply", f"{request} → {reply}")
-        return self._counted(kind, Answer(FAILED if code in NOT_DONE else UNKNOWN))
+            self.report_violation("reply", f"{request} → {reply}")
+        return self._count_answer(kind, Answer(FAILED if code in NOT_DONE else UNKNOWN))
 
-    def _counted(self, kind: str, answer: Answer) -> Answer:
+    def _count_answer(self, kind: str, answer: Answer) -> Answer:
         self.count(f"{kind} {answer.outcome}")
         return answer
 

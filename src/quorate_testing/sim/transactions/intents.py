@@ -20,7 +20,7 @@ AFTER_COMMIT: Final = "after the commit"
 def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
     """Return (member, storage key, intent and marks) for each key with an unfinished transaction."""
     found = []
-    for number in cluster.present():
+    for number in cluster.present_machines():
         for key, stored in cluster.machines[number].disk.values[Space.DATA].items():
             try:
                 pending = pending_in(unpack(key, stored)[2])

@@ -21,10 +21,10 @@ class Tokens:
         self._in_sets = in_sets
         self.keys = spread("set" if in_sets else "queue", 3)
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SADD" if self._in_sets else "RPUSH", self.keys[0], *TOKENS)).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         table, (source, target) = self._table, rng.sample(self.keys, 2)
         if rng.chance(0.3):
             return self._union() if self._in_sets and rng.chance(0.5) else self.audit(table)
@@ -47,13 +47,13 @@ class Tokens:
     def _union(self) -> Dialogue[None]:
         answer = yield from self._table.command("SUNION", *self.keys)
         if answer.ok and sorted(answer.value) != [*TOKENS]:
-            self._table.violated(CHECK, f"the union of {self.keys} is {answer.value}")
+            self._table.report_violation(CHECK, f"the union of {self.keys} is {answer.value}")
 
     def audit(self, table: Table) -> Dialogue[bool]:
         reads: list[Words] = [("SMEMBERS", key) if self._in_sets else ("LRANGE", key, "0", "-1") for key in self.keys]
         answer = yield from table.multi(reads)
         if answer.ok and sorted(token for tokens in answer.value for token in tokens) != [*TOKENS]:
-            table.violated(CHECK, f"tokens were lost or copied: {self.keys} are {answer.value}")
+            table.report_violation(CHECK, f"tokens were lost or copied: {self.keys} are {answer.value}")
         return answer.ok
 
 
@@ -65,10 +65,10 @@ class Triplets:
         self._refused: set[str] = set()
         self.keys = spread("triplet", 3)
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         form = rng.choice(("MSET", "MSETNX", "COPY", "DEL", "DEL", "EXISTS", "MGET", "MGET"))
         keys = rng.sample(self.keys, len(self.keys))
         if form == "MGET":
@@ -88,14 +88,14 @@ class Triplets:
     def _count(self, name: str, keys: list[str]) -> Dialogue[None]:
         answer = yield from self._table.command(name, *keys)
         if answer.ok and answer.value not in (0, len(keys)):
-            self._table.violated(CHECK, f"{name} {keys} → {answer.value}")
+            self._table.report_violation(CHECK, f"{name} {keys} → {answer.value}")
 
     def audit(self, table: Table) -> Dialogue[bool]:
         answer = yield from table.command("MGET", *self.keys)
         if answer.ok and len(set(answer.value)) > 1:
-            table.violated(CHECK, f"{self.keys} are {answer.value}")
+            table.report_violation(CHECK, f"{self.keys} are {answer.value}")
         elif answer.ok and answer.value[0] in self._refused and table.backup_began_us is None:
-            table.violated(CHECK, f"{self.keys} are {answer.value}, from a write that was not done")
+            table.report_violation(CHECK, f"{self.keys} are {answer.value}, from a write that was not done")
         return answer.ok
 
 
@@ -106,10 +106,10 @@ class Leases:
         self._table = table
         self.keys = spread("lease", 2)
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SET", self.keys[0], "0", "PX", "1")).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         return self.audit(self._table) if rng.chance(0.3) else self._take_or_renew(rng)
 
     def _take_or_renew(self, rng: SeededRng) -> Dialogue[None]:
@@ -123,12 +123,12 @@ class Leases:
         lease = ("SET", own, str(next(table.numbers)), "PX", str(rng.choice(LEASES_MS)))
         answer = yield from table.multi([("GET", own), lease])
         if answer.ok and answer.value[0] != holder.value:
-            table.violated(
+            table.report_violation(
                 CHECK, f"EXEC succeeded, but the watched {own} went from {holder.value} to {answer.value[0]}"
             )
 
     def audit(self, table: Table) -> Dialogue[bool]:
         answer = yield from table.command("MGET", *self.keys)
         if answer.ok and all(answer.value):
-            table.violated(CHECK, f"both of {self.keys} are held: {answer.value}")
+            table.report_violation(CHECK, f"both of {self.keys} are held: {answer.value}")
         return answer.ok

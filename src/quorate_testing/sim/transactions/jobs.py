@@ -32,11 +32,11 @@ class Jobs:
         """The jobs that a worker has taken before their data was there."""
         self.keys = self._waiting, self._taken, self._data = [f"{bucket}:{name}" for name in ("todo", "taken", "data")]
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("HSET", self._data, "none", "1")).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
-        return self._produce() if rng.chance(0.3) else self._work(rng.choice(("0.05", "0.5")))
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
+        return self._produce() if rng.chance(0.3) else self._run_worker(rng.choice(("0.05", "0.5")))
 
     def _produce(self) -> Dialogue[None]:
         table = self._table
@@ -49,7 +49,7 @@ class Jobs:
         for name, stored, pushed in zip(names, answers[::2], answers[1::2], strict=True):
             self._jobs[name] = Job(began_us, table.now_us(), stored.outcome, pushed.outcome)
 
-    def _work(self, timeout_s: str) -> Dialogue[None]:
+    def _run_worker(self, timeout_s: str) -> Dialogue[None]:
         name = (yield from self._table.command("BLMOVE", self._waiting, self._taken, "LEFT", "RIGHT", timeout_s)).value
         if name is not None and (yield from self._table.command("HEXISTS", self._data, name)).value == 0:
             self._incomplete += [name] if self._table.keeps_order else []
@@ -63,11 +63,13 @@ class Jobs:
         copies = Counter([*waiting, *taken])
         for name, job in self._jobs.items():
             if copies[name] > (job.pushed != FAILED):
-                table.violated(CHECK, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'")
+                table.report_violation(
+                    CHECK, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'"
+                )
             if not table.must_stay(job.began_us, job.ended_us):
                 continue
             if job.pushed == OK and not copies[name]:
-                table.violated(CHECK, f"{name} is lost")
+                table.report_violation(CHECK, f"{name} is lost")
             if name in self._incomplete and (job.stored == OK or name in with_data):
-                table.violated(CHECK, f"a worker took {name} before its data was there")
+                table.report_violation(CHECK, f"a worker took {name} before its data was there")
         return True

@@ -42,8 +42,8 @@ class Load(Bursts):
         self._listed[:] = self._names
         return self._listed
 
-    def turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        dialogue = rng.choice(self._turns).turn(SeededRng(rng.below(1 << 31)))
+    def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
+        dialogue = rng.choice(self._turns).take_turn(SeededRng(rng.below(1 << 31)))
         self.names()
         self.converse(number, dialogue, done)
 
@@ -54,7 +54,7 @@ class Load(Bursts):
     def converse(self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
         """Run `dialogue` on a new connection to a node that is ready. `suffix` is added to the names of buckets."""
         connection, loop = self._ports.connect(number), self._cluster.loop
-        self.under_way += 1
+        self.turns_in_flight += 1
         self._dialogues += 1
         client = self._dialogues
 
@@ -63,19 +63,19 @@ class Load(Bursts):
                 step = dialogue.send(replies)
             except StopIteration as end:
                 connection.hang_up()
-                self.under_way -= 1
+                self.turns_in_flight -= 1
                 done(end.value)
                 return
             if isinstance(step, int | float):
                 loop.after_ms(step, lambda: advance(None))
                 return
-            self._tell(client, KIND_INVOKE, f"c{client} → n{number}  {_describe(step)}")
+            self._trace_client(client, KIND_INVOKE, f"c{client} → n{number}  {_describe(step)}")
             if _has_several_keys(step) and connection.open:
                 self.on_transaction(number)
             connection.send(in_buckets(step, suffix), answered)
 
         def answered(replies: list[Any]) -> None:
-            self._tell(client, KIND_RESULT, f"n{number} → c{client}  {replies[-1]!r}")
+            self._trace_client(client, KIND_RESULT, f"n{number} → c{client}  {replies[-1]!r}")
             advance([LOST if reply is UNKNOWN else reply for reply in replies])
 
         advance(None)

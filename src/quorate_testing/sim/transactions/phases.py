@@ -19,7 +19,7 @@ from quorate_testing.sim.cluster.swarm import choose
 from quorate_testing.sim.faults.bucket_settings import BucketChanges
 from quorate_testing.sim.faults.membership import MembershipChanges
 from quorate_testing.sim.faults.schedule import Faults
-from quorate_testing.sim.machine.pages import paging
+from quorate_testing.sim.machine.pages import with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.observers.observer import Observer
@@ -56,7 +56,7 @@ class Phases(ABC, Generic[L]):
             streams=streams,
             trace=self.trace,
             observer=self.observer,
-            options=paging(choices.options_of_nodes, options.small_pages),
+            options=with_page_fanout(choices.options_of_nodes, options.small_pages),
             layout=choices.layout,
             table=choices.table,
             level=options.level,
@@ -66,7 +66,7 @@ class Phases(ABC, Generic[L]):
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
         self._changes = MembershipChanges(cluster, self._faults, streams)
-        self._tuning = BucketChanges(cluster, self._faults, streams, registers=True)
+        self._bucket_changes = BucketChanges(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
         self._deaths = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)
         self.load.on_transaction = self._deaths.on_transaction
@@ -76,7 +76,7 @@ class Phases(ABC, Generic[L]):
         """(bucket, key) of the keys that clients have used so far."""
         return self.load.names()
 
-    def found(self) -> list[Violation]:
+    def all_violations(self) -> list[Violation]:
         return self.cluster.rings.violations + self.load.table.violations + self._violations
 
     def run(self) -> Outcome:
@@ -84,7 +84,7 @@ class Phases(ABC, Generic[L]):
             self.boot()
             self._disturb()
             self._heal()
-            self._judge()
+            self._run_checks()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
@@ -100,15 +100,15 @@ class Phases(ABC, Generic[L]):
             durability=self.cluster.defaults.durability,
             operations=dict(sorted(self.load.table.counts.items())),
             faults=dict(sorted(self._faults.scene.counts.items())),
-            violations=self.found()[:VIOLATIONS_MAX],
-            reached=self._reached(),
+            violations=self.all_violations()[:VIOLATIONS_MAX],
+            reached=self._reached_counts(),
             nodes=self._choices.nodes,
             occurred=list(self._faults.scene.happened),
         )
 
-    def _reached(self) -> dict[str, int]:
+    def _reached_counts(self) -> dict[str, int]:
         sums = self.cluster.counters()
-        for counts in (self._changes.counts, self._tuning.counts, self._deaths.counts):
+        for counts in (self._changes.counts, self._bucket_changes.counts, self._deaths.counts):
             add_counts(sums, counts)
         return dict(sorted(sums.items()))
 
@@ -124,7 +124,7 @@ class Phases(ABC, Generic[L]):
     def _heal(self) -> None: ...
 
     @abstractmethod
-    def _judge(self) -> None: ...
+    def _run_checks(self) -> None: ...
 
     def _await_orders(self) -> None:
         try:
@@ -137,12 +137,12 @@ class Phases(ABC, Generic[L]):
         self._faults.start()
         if MEMBERSHIP in self._faults.enabled:
             self._changes.start()
-        self._tuning.start()
+        self._bucket_changes.start()
         self._schedule()
         if self.cluster.upgrades:
             self.loop.after_ms(1_000 * self.options.seconds * self._rng.random(), self._operator.raise_level)
         self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
-        for part in (self._changes, self._tuning, self.load, self._faults):
+        for part in (self._changes, self._bucket_changes, self.load, self._faults):
             part.stop()
 
     def _check_leftovers(self) -> None:

@@ -37,10 +37,10 @@ class Pipelines:
         self._chains: list[Chain] = []
         self.keys = spread("chain0-", LENGTH)
 
-    def opening(self) -> Dialogue[bool]:
+    def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
 
-    def turn(self, rng: SeededRng) -> Dialogue[object]:
+    def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         if self._chains and rng.chance(0.6):
             return self._read(self._chains[-1])
         chain = Chain(spread(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
@@ -57,7 +57,7 @@ class Pipelines:
         answers = yield from self._table.pipeline([increment(key) for key in chain.keys])
         chain.outcomes, chain.ended_us = [answer.outcome for answer in answers], self._table.now_us()
         if any(answer.ok and answer.value != 1 for answer in answers):
-            self._table.violated(CHECK, f"the first increments of {chain.keys} returned {answers}")
+            self._table.report_violation(CHECK, f"the first increments of {chain.keys} returned {answers}")
 
     def _read(self, chain: Chain) -> Dialogue[None]:
         backwards = chain.keys[::-1]
@@ -77,9 +77,13 @@ class Pipelines:
             must_stay = table.must_stay(chain.began_us, chain.ended_us)
             for key, outcome, value in zip(chain.keys, chain.outcomes, answer.value, strict=True):
                 if value is None and outcome == OK and must_stay:
-                    table.violated(CHECK, f"the acknowledged increment of {key} is lost")
+                    table.report_violation(CHECK, f"the acknowledged increment of {key} is lost")
                 elif value is not None and (value != "1" or outcome == FAILED):
-                    table.violated(CHECK, f"{key} is {value} after one increment, whose outcome was '{outcome}'")
+                    table.report_violation(
+                        CHECK, f"{key} is {value} after one increment, whose outcome was '{outcome}'"
+                    )
                 elif value is not None and key in chain.overtaken and self._table.keeps_order:
-                    table.violated(CHECK, f"the increment of {key} took effect after a later one of its pipeline")
+                    table.report_violation(
+                        CHECK, f"the increment of {key} took effect after a later one of its pipeline"
+                    )
         return True

@@ -34,10 +34,10 @@ class TransactionSimulation(Phases[Load]):
         super().__init__(seed, options, transcript, partial(Load, features=options.features))
         self._has_blackouts = BLACKOUT in options.faults
         # A backup may hold writes that a later blackout destroys.
-        self._backs_up = self._has(BACKUP) and not self._has_blackouts
+        self._backs_up = self._has_feature(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
 
-    def _has(self, feature: str) -> bool:
+    def _has_feature(self, feature: str) -> bool:
         return feature in self.options.features if self.options.features else self._rng.chance(SHARES[feature])
 
     def boot(self) -> None:
@@ -49,7 +49,7 @@ class TransactionSimulation(Phases[Load]):
             self._await_orders()
         self._create_buckets("")
         for scenario in self.load.scenarios:
-            if not self._converse(scenario.opening()):
+            if not self._converse(scenario.set_up()):
                 raise Stuck(f"a healthy cluster failed to write {scenario.keys}")
         if self._choices.next_day:  # The first tombstones are collected while transactions use their keys.
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
@@ -99,16 +99,16 @@ class TransactionSimulation(Phases[Load]):
         self.load.on_transaction = begin
 
     def _heal(self) -> None:
-        self.wait(lambda: not self.load.under_way, "a request is never answered")
+        self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")
         converted = self._rng.choice(BUCKETS)
-        if self._has(CONVERSION):  # The faults have just ended, so intents and marks are left.
+        if self._has_feature(CONVERSION):  # The faults have just ended, so intents and marks are left.
             for conflicts in ("lww", "none"):
-                self._faults.scene.note(None, "conversion", f"{converted} gets conflicts={conflicts}")
+                self._faults.scene.trace_action(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
                 self._await_orders()
-        self.wait(lambda: self._changes.settled() and self._is_steady(), "the cluster did not settle")
+        self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
 
-    def _judge(self) -> None:
+    def _run_checks(self) -> None:
         if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
             self._check_leftovers()
         self._audit(self.load.table)
@@ -116,7 +116,7 @@ class TransactionSimulation(Phases[Load]):
         if backups:  # Preferably one that has caught a transaction half-way.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
-        if self._has(FORCE):
+        if self._has_feature(FORCE):
             self._lose_all_but_one()
 
     def _lose_all_but_one(self) -> None:
@@ -141,7 +141,7 @@ class TransactionSimulation(Phases[Load]):
         """Delete all other buckets. The force must be refused, or leave all of `keys` or none."""
         cluster, replies = self.cluster, list[Admin | Failure]()
         for number in lost:
-            cluster.machines[number].gone = cluster.copies.gone[number] = True
+            cluster.machines[number].is_removed = cluster.copies.removed_members[number] = True
             cluster.kill(number)
         node = cluster.machines[survivor].node
         assert node is not None, "the cluster is at rest"
@@ -165,12 +165,12 @@ class TransactionSimulation(Phases[Load]):
         self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
         self._await_orders()
         for bucket in BUCKETS:
-            self._operator.restore(bucket + RESTORED, backup.restored(bucket), backup.pages)
+            self._operator.restore(bucket + RESTORED, backup.restored_records(bucket), backup.pages)
         self._await_orders()
         table = Table(self.load.table.now_us, backup.began_us)
         self._audit(table, RESTORED)
         self._violations += table.violations
-        self._faults.scene.note(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
+        self._faults.scene.trace_action(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
 
     def _retry_until_done(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""

@@ -17,7 +17,7 @@ def all_scenarios(table: Table) -> list[Scenario]:
         *[Appends(table, keys_at_once=6, turns_per_key=20)] * 4,
         *[Bank(table, accounts=8)] * 6,
         *_invariants(table),
-        *_ordered(table) * 3,
+        *_ordered_scenarios(table) * 3,
     ]
 
 
@@ -25,7 +25,7 @@ def _invariants(table: Table) -> list[Scenario]:
     return [Tokens(table, in_sets=False), Tokens(table, in_sets=True), Triplets(table), Leases(table)]
 
 
-def _ordered(table: Table) -> list[Scenario]:
+def _ordered_scenarios(table: Table) -> list[Scenario]:
     """Return the scenarios that need `as_redis`."""
     return [Pipelines(table), Jobs(table)]
 
@@ -35,11 +35,11 @@ def choose_scenarios(table: Table, rng: SeededRng, features: tuple[str, ...]) ->
     if BANK in features:
         named.append(Bank(table, accounts=4))
     if PIPELINES in features:
-        named += _ordered(table)
+        named += _ordered_scenarios(table)
     if named:
         return named
     appends = Appends(table, keys_at_once=2 + rng.below(5), turns_per_key=rng.choice((3, 10, 30)))
     bank = Bank(table, accounts=2 + rng.below(4))
     others = _invariants(table)
     scenarios: list[Scenario] = [*[appends] * rng.choice((1, 3, 6)), *[bank] * rng.choice((1, 2))]
-    return [*scenarios, *rng.sample(others, rng.below(3)), *_ordered(table) * rng.choice((0, 2))]
+    return [*scenarios, *rng.sample(others, rng.below(3)), *_ordered_scenarios(table) * rng.choice((0, 2))]

@@ -44,14 +44,14 @@ def test_validating_in_steps_equals_validating_at_once(given):
         return checked, attribute_values.value_size(checked)
 
     in_steps = outcome(lambda one: steps.finished(attribute_values.checked_in_steps(one, MIB)))
-    assert in_steps == outcome(attribute_values.checked)
+    assert in_steps == outcome(attribute_values.canonical_value)
 
 
 @pytest.mark.parametrize("slice_bytes", [1, 2, 3, 7])
 def test_the_nesting_check_ignores_the_content_of_strings(monkeypatch, slice_bytes):
     monkeypatch.setattr(storage, "_SLICE_BYTES", slice_bytes)
     text = json.dumps(['\\",{[', "\\", '\\\\"', ",,", {"a": 1}]).encode()
-    assert steps.finished(storage.measured(text)).values == 5
+    assert steps.finished(storage.estimate_json_size(text)).values == 5
 
 
 def test_a_batch_that_is_decoded_in_parts_is_stored_whole(shared, monkeypatch):

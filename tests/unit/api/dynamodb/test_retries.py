@@ -35,7 +35,7 @@ class Client:
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
         replies: list[service.Reply] = []
-        steps.run(self.retries[node].once(user, headers, body, run), replies.append)
+        steps.run(self.retries[node].run_once(user, headers, body, run), replies.append)
         return replies
 
     def reply(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> service.Reply:
@@ -206,7 +206,7 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
         def run(attempt):
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
-        steps.run(Retries().once("", headers, body, run), replies.append)
+        steps.run(Retries().run_once("", headers, body, run), replies.append)
         cluster.until(lambda: replies)
         return replies[0].status
 

@@ -11,7 +11,7 @@ import pytest
 from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.metadata.plans.succession import UNDER_WAY
+from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
 from tests.unit.cli.scripted_cluster import Cluster, bulk, steady, under_way
 
 ONE = BucketProperties(n=1, r=1, w=1)
@@ -24,7 +24,7 @@ class Buckets(Cluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.told: list[dict[str, Any] | str] = [THREE.becoming(THREE)]
+        self.told: list[dict[str, Any] | str] = [THREE.with_pending_change(THREE)]
         self.reports: list[dict[str, int]] = []
         """Of the one member in KV.STATUS, in the same way."""
 
@@ -92,7 +92,7 @@ def test_siblings_are_dropped_only_after_confirmation(
 
 
 def test_the_command_waits_for_a_change_that_moves_data(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.told = [ONE.becoming(THREE), THREE.becoming(THREE)]
+    cluster.told = [ONE.with_pending_change(THREE), THREE.with_pending_change(THREE)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), under_way(3, "p", "read new", left=0), steady(4)]
     assert call(cluster, "set", "carts", "n=3") == 0
     assert capfd.readouterr().out.startswith("n=3\n")
@@ -105,7 +105,7 @@ def test_conflicts_none_is_a_success_only_when_every_member_uses_it(
 ) -> None:
     monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
     none = BucketProperties(conflicts="none", strict=True)
-    cluster.told = [THREE.becoming(none), none.becoming(none)]
+    cluster.told = [THREE.with_pending_change(none), none.with_pending_change(none)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
     assert call(cluster, "set", "carts", "conflicts=none") == code
@@ -113,7 +113,7 @@ def test_conflicts_none_is_a_success_only_when_every_member_uses_it(
 
 
 def test_no_wait_prints_the_future_properties(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.told = [ONE.becoming(THREE)]
+    cluster.told = [ONE.with_pending_change(THREE)]
     assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
     said = capfd.readouterr()
@@ -121,7 +121,7 @@ def test_no_wait_prints_the_future_properties(cluster: Buckets, capfd: pytest.Ca
 
 
 def test_an_aborted_change_is_reported_as_a_failure(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.told = [ONE.becoming(THREE), ONE.becoming(ONE)]
+    cluster.told = [ONE.with_pending_change(THREE), ONE.with_pending_change(ONE)]
     cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 1
     assert "was aborted" in capfd.readouterr().err
@@ -130,7 +130,7 @@ def test_an_aborted_change_is_reported_as_a_failure(cluster: Buckets, capfd: pyt
 def test_the_command_waits_for_another_change_but_fails_on_wrong_input(
     cluster: Buckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.told = [f"{UNDER_WAY} p is under way", THREE.becoming(THREE)]
+    cluster.told = [f"{PLAN_RUNNING_TEXT} p is under way", THREE.with_pending_change(THREE)]
     cluster.transfers = [under_way(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 0
     assert "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2" in capfd.readouterr().err

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.data.bucket_load import LoadBlocks
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.rows import Row
@@ -29,7 +29,7 @@ class Load:
         self.cluster = cluster
         self.staged = done(step(cluster, "stage"))["staged"]
         access: Any = SimpleNamespace(calls=self)
-        self.blocks = LoadBlocks(access, b"b", self.staged, Patience())
+        self.blocks = LoadBlocks(access, b"b", self.staged, RetryWindow())
 
     async def execute(self, sent: Command, bucket: bytes, timeout_ms: None) -> bytes:
         return self.send(sent.head)
@@ -64,7 +64,7 @@ def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflict
     last = [row(300, b"k0", b"older"), row(301, b"k0", b"7"), row(302, b"kept", expires_ms=0)]
     last.append(row(303, b"own", expires_ms=cluster.ports[1].wall_ms() + 100_000_000_000))
     assert load.store(*first) == load.store(*last) == []
-    assert asyncio.run(load.blocks.unconfirmed(first + last)) == [first[0], last[0]]
+    assert asyncio.run(load.blocks.unconfirmed_rows(first + last)) == [first[0], last[0]]
     done(step(cluster, "swap", load.staged))
     assert (cluster.values(2, b"k0"), call(cluster, "DBSIZE")) == ([b"7"], 302)
     by_bucket, never, own = (call(cluster, "TTL", name) for name in ("b:k1", "b:kept", "b:own"))

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from quorate.base.errors import CallerError
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.exporter import Exporter
 
@@ -58,7 +58,7 @@ class FakeSource:
 def test_an_export_has_every_key_and_reads_few_at_a_time() -> None:
     async def export(source: FakeSource) -> list[bytes]:
         pages: list[int] = []
-        lines = [line async for line in Exporter(source, Patience(), 5, pages.append).lines()]
+        lines = [line async for line in Exporter(source, RetryWindow(), 5, pages.append).lines()]
         assert pages == [30, 60, 90, 100]
         return lines
 
@@ -71,7 +71,7 @@ def test_an_export_has_every_key_and_reads_few_at_a_time() -> None:
 def test_an_export_that_fails_leaves_nothing_running() -> None:
     async def export(source: FakeSource) -> None:
         with pytest.raises(CallerError, match="bad"):
-            async for _ in Exporter(source, Patience(), 5).lines():
+            async for _ in Exporter(source, RetryWindow(), 5).lines():
                 pass
         assert len(asyncio.all_tasks()) == 1
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError, Forbidden, OutcomeUnknown, Unavailable
 from quorate.cli.common import retry
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export import importer
 from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.importer import Importer, operation_id
@@ -72,7 +72,7 @@ def run_import(
 ) -> Journal:
     journal = open_journal(folder, body, key=key)
     rows = open_rows(Path("f.jsonl"), io.BytesIO(body), key)
-    asyncio.run(Importer(rows, sink, journal, Patience(patience_s), concurrency).run())
+    asyncio.run(Importer(rows, sink, journal, RetryWindow(patience_s), concurrency).run())
     return journal
 
 
@@ -209,7 +209,7 @@ def test_requests_in_flight_and_the_bytes_of_a_batch_are_bounded(
     journal = open_journal(tmp_path, sample(200, set()))
     rows = open_rows(Path("f.jsonl"), io.BytesIO(sample(200, set())), "id")
     on_progress = lambda progress: seen.append(progress.offset)  # noqa: E731
-    asyncio.run(Importer(rows, sink, journal, Patience(), 3, on_progress).run())
+    asyncio.run(Importer(rows, sink, journal, RetryWindow(), 3, on_progress).run())
     assert (len(sink.rows), sink.most) == (200, 3)
     assert max(after - before for before, after in zip([0, *seen], seen, strict=False)) < 100 + len('{"id": "k100"}\n')
 

@@ -28,7 +28,7 @@ class Scripted(Server):
         state = self.states.pop(0) if len(self.states) > 1 else self.states[0]
         return {name: str(value) for name, value in state.items()}
 
-    def each(self, commands, window_bytes=0):
+    def pipeline_commands(self, commands, window_bytes=0):
         self.pipelines.append(list(commands))
         return iter([self.replies.get(command[0]) for command in self.pipelines[-1]])
 
@@ -69,7 +69,7 @@ def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(mo
 def test_replies_in_flight_are_bounded():
     server = Scripted()
     sizes = [40, 40, 40, 500, 0, 0]
-    assert len(list(server.each_within([((b"GET", b"k"), size) for size in sizes], 100))) == len(sizes)
+    assert len(list(server.pipeline_within([((b"GET", b"k"), size) for size in sizes], 100))) == len(sizes)
     assert [len(pipeline) for pipeline in server.pipelines] == [2, 1, 1, 2]
 
 

@@ -10,7 +10,7 @@ class Recorder(Server):
     def __init__(self):
         self.pipelines = []
 
-    def each(self, commands, window_bytes=0):
+    def pipeline_commands(self, commands, window_bytes=0):
         self.pipelines.append(list(commands))
         return iter([1] * len(self.pipelines[-1]))
 

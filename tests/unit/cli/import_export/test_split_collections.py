@@ -12,7 +12,7 @@ import pytest
 
 from quorate.base.errors import OutcomeUnknown
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export.bulk_client import BucketSink
 from quorate.cli.import_export.export_format import read_value, write_line
@@ -74,7 +74,7 @@ def copied(tmp_path, kind, members, lost=-1, consumers=("ann",)):
     rows = open_rows(Path("f"), io.BytesIO(write_line(b"copy", [read_value(data, content_type, 0)])), None)
     journal = Journal.open(tmp_path / "journal", tmp_path / "rejects", Progress("b", None, "", 0, 0))
     sink = BucketSink(SimpleNamespace(calls=Calls(cluster, lost)), b"b")
-    asyncio.run(Importer(rows, sink, journal, Patience()).run())
+    asyncio.run(Importer(rows, sink, journal, RetryWindow()).run())
     assert not journal.progress.rejected, journal.rejects_path.read_text()
     return data, client.call("KV.GET", "b:copy")[1][0][0]
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import Overloaded, Unavailable
-from quorate.cli.common.retry import Patience
+from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import exporter
 from quorate.cli.import_export.bulk_client import OldNode
@@ -65,7 +65,7 @@ class Scene:
 
     def export(self, patience_s: float = 0) -> dict[bytes, int]:
         out, access = io.BytesIO(), self
-        whole = exporter.WholeExport(access, b"b", out, Patience(patience_s), lambda keys: None)  # type: ignore[arg-type]
+        whole = exporter.WholeExport(access, b"b", out, RetryWindow(patience_s), lambda keys: None)  # type: ignore[arg-type]
         keys = asyncio.run(whole.run())
         lines = [read_line(line) for line in out.getvalue().splitlines()]
         assert len(lines) == keys == len(dict(lines))

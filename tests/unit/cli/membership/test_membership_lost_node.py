@@ -80,7 +80,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
 def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
     cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster_link, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(cluster_link, "RECONNECT_TIMEOUT_S", 0.0)
     cluster.transfers = [under_way(2, "p1")]
     for index in range(3):
         cluster.dead.add(index)

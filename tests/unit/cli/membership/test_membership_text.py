@@ -10,12 +10,12 @@ from tests.unit.cli.scripted_cluster import JOIN, under_way
 
 def test_progress_is_shown_in_figures_and_words() -> None:
     progress = PlanProgress()
-    assert progress.told(under_way(2, "p", left=50), 0.0) == (
+    assert progress.update(under_way(2, "p", left=50), 0.0) == (
         0.75,
         "n4: 50 partitions left, 1.0 MiB/s, about 1.5 min left",
     )
-    assert progress.told(under_way(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
-    assert progress.told(under_way(3, "p", "read new"), 2.0)[0] == 1.0
+    assert progress.update(under_way(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
+    assert progress.update(under_way(3, "p", "read new"), 2.0)[0] == 1.0
 
 
 def test_progress_continues_when_a_member_is_done_and_nodes_report_no_time() -> None:
@@ -26,10 +26,10 @@ def test_progress_continues_when_a_member_is_done_and_nodes_report_no_time() -> 
         return document
 
     progress = PlanProgress()
-    assert progress.told(two(200, 100), 10.0) == (0.0, "n4, n5: 300 partitions left, 2.0 MiB/s, time left unknown")
-    fraction, text = progress.told(two(150, 50), 20.0)
+    assert progress.update(two(200, 100), 10.0) == (0.0, "n4, n5: 300 partitions left, 2.0 MiB/s, time left unknown")
+    fraction, text = progress.update(two(150, 50), 20.0)
     assert (round(fraction, 3), text.split(", ")[-1]) == (0.333, "about 20 s left")
-    fraction, text = progress.told(two(75, 0), 30.0)
+    fraction, text = progress.update(two(75, 0), 30.0)
     assert fraction == 0.75, "what n5 took in still counts"
     assert text.startswith("n4: 75 partitions left")
 

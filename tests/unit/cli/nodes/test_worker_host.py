@@ -177,7 +177,7 @@ def test_an_unknown_worker_does_not_create_its_own_cluster(tmp_path: Path, made:
     flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, **listens()}
     host_in(tmp_path, made, **flags)
     waiting = DataDirectory.open(tmp_path / "n4.1")
-    waiting.stand(Candidate("a" * 32, "n4.1"))
+    waiting.save_candidate(Candidate("a" * 32, "n4.1"))
     waiting.close()
     with pytest.raises(StartupError, match=r"n4\.2 is not a member yet, but .* Add --join"):
         host_in(tmp_path, made).specs()

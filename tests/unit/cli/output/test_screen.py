@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.cli.main import run
-from quorate.cli.output.hosts import common_end, shortened
+from quorate.cli.output.hosts import common_end, strip_common_domain
 from tests.sampling import examples
 from tests.unit.cli.scripted_node import ScriptedNode
 
@@ -168,7 +168,7 @@ def test_the_common_suffix_of_names_is_found(names: list[str], end: str) -> None
     st.lists(st.from_regex(r"[a-z0-9]{1,3}(\.[a-z]{1,2}){0,3}", fullmatch=True), min_size=1, max_size=6, unique=True)
 )
 def test_shortened_names_can_still_be_told_apart(names: list[str]) -> None:
-    short, ends = shortened([{"name": name} for name in names])
+    short, ends = strip_common_domain([{"name": name} for name in names])
     assert len({each["name"] for each in short}) == len(names)
     assert all(each["name"] for each in short)
     assert bool(ends) == (short != [{"name": name} for name in names])

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.hyperloglog import REGISTERS, registers_of
 from quorate.base.steps import finished
-from quorate.client.asynchronous_collections import _loaded, _stored
+from quorate.client.asynchronous_collections import _decode_field, _stored
 from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
@@ -118,8 +118,8 @@ json_values = st.recursive(
 @given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
 def test_values_of_a_map_come_back_as_they_were(value: Any) -> None:
     data = _stored(None, value)
-    assert _loaded(None, data) == value
-    assert type(_loaded(None, data)) is type(value)
+    assert _decode_field(None, data) == value
+    assert type(_decode_field(None, data)) is type(value)
 
 
 def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:

@@ -19,9 +19,9 @@ from quorate.dynamo.gossip.gossip import (
     STATES_BYTES_MAX,
     Gossip,
     GossipDigest,
+    GossipResult,
     GossipStates,
     GossipSyn,
-    Heard,
     MemberState,
     decode_state,
     encode_state,
@@ -319,7 +319,7 @@ def test_equal_tables_still_announce_a_newer_ring() -> None:
     ahead.set_ring((0, 2), PAIR)
     heard = ahead.receive(GossipSyn(RING, behind.table.sums))
     assert heard.answer == GossipDigest((0, 2), 0, b"")
-    assert behind.receive(heard.answer) == Heard(ring_newer=True)
+    assert behind.receive(heard.answer) == GossipResult(ring_newer=True)
     heard = behind.receive(GossipSyn((0, 2), ahead.table.sums))
     assert heard.ring_newer and heard.answer is None
 

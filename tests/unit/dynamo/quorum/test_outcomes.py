@@ -163,7 +163,7 @@ def test_the_age_of_a_retry_decides_its_outcome_if_old_operation_ids_were_droppe
     cluster.overwrite(100)
     recent = cluster.nodes[cluster.replicas[0]].storage.recent
     for operation in range(2 * GENERATION_ENTRIES_MAX):
-        recent.note(b"another key", operation, b"", False)
+        recent.record_write(b"another key", operation, b"", False)
     cluster.world.run(100)
     result = cluster.put(cluster.replicas[0], KEY, b"new", operation=7, repeated=True, age_ms=age_ms)
     assert kind_of(result) == outcome

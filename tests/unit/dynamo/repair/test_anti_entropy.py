@@ -191,7 +191,7 @@ def test_repair_of_one_bucket_leaves_the_others_and_runs_once_at_a_time() -> Non
 def test_repair_waits_for_the_exchange_in_progress() -> None:
     cluster = SmallCluster(anti_entropy=True)
     cluster.muted = {2, 3}
-    while not cluster.nodes[1].anti_entropy.exchanging:
+    while not cluster.nodes[1].anti_entropy.is_exchanging:
         cluster.world.run(100)
     cluster.muted = set()
     cluster.nodes[1].repair(b"", lambda result: None)

@@ -105,7 +105,7 @@ def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:
     cluster.world.run(20)
     assert not filled(cluster, 3)
     until_filled(cluster, 3)
-    while cluster.nodes[1].anti_entropy.exchanging:
+    while cluster.nodes[1].anti_entropy.is_exchanging:
         cluster.world.run(10)
     exchange(cluster, 1, 2)
     assert cluster.values(3, b"k", r=3) == [b"v"]

@@ -11,7 +11,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.dynamo.store.bootstrap import PATIENCE_MS
+from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
 from tests.unit.small_cluster import SmallCluster
 
@@ -171,7 +171,7 @@ def test_a_store_that_may_have_lost_writes_does_not_wait_for_peers_that_are_down
     cluster.join(1)
     cluster.world.run(1_000)
     assert not filled(cluster, 1)
-    cluster.world.run(PATIENCE_MS)
+    cluster.world.run(REPLICA_WAIT_MS)
     assert filled(cluster, 1)
     assert cluster.values(1, b"none", r=2) == []
 
@@ -181,7 +181,7 @@ def test_a_store_that_may_have_lost_writes_serves_alone_after_a_while() -> None:
     cluster.kill(2)
     cluster.kill(3)
     cluster.join(1)
-    cluster.world.run(PATIENCE_MS - 100)
+    cluster.world.run(REPLICA_WAIT_MS - 100)
     assert isinstance(cluster.get(1, b"none", r=1), Failure)
     cluster.world.run(200)
     assert cluster.values(1, b"none", r=1) == []

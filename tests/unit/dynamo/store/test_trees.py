@@ -66,9 +66,9 @@ class Bench:
     def walk_past(self, count: int) -> None:
         """Start to rebuild partition 1, and stop after the first `count` records."""
         self.trees.rebuild(1)
-        while self.trees._unhashed[1] < KEYS[count - 1]:
+        while self.trees._partitions_to_rebuild[1] < KEYS[count - 1]:
             self.cluster.world.step()
-        assert self.trees._unhashed[1] == KEYS[count - 1]
+        assert self.trees._partitions_to_rebuild[1] == KEYS[count - 1]
 
     def damage(self, key: bytes) -> Callable[[], None]:
         """Flip a bit on the disk. Returns a function that repairs it."""
@@ -121,7 +121,7 @@ def test_a_forest_keeps_its_hash_trees_separate_and_returns_copies() -> None:
     forest.update(b"\x00\x01key", 3)
     assert (before.root, forest.roots[1], forest.tree(1).root) == (6, 5, 5)
     assert forest.empty(0) and not forest.empty(1) and forest.empty(2)
-    forest.plant(2, forest.leaves(1))
+    forest.set_leaves(2, forest.leaves(1))
     forest.clear(1)
     assert forest.empty(1) and forest.tree(2).leaves != before.leaves and forest.roots[2] == 5
     forest.update(b"\x00\x00a", 7)
@@ -264,7 +264,7 @@ def test_the_scan_waits_while_the_disk_has_failed(bench: Bench) -> None:
     bench.run(5_000)
     assert not bench.trees.ready(0, 1), "no tree is ready on a fenced node"
     assert bench.trees.report()["ready"] == 0
-    bench.node.read_only_mode.lift(Cause.DISK_FAILED)
+    bench.node.read_only_mode.remove_cause(Cause.DISK_FAILED)
     assert bench.trees.ready(0, 1) and not bench.trees.ready(1, 1)
     bench.run(2_000)
     assert bench.exact()

@@ -36,7 +36,7 @@ def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None
     held = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
     with pytest.raises(AssertionError, match="not even taken"):
         held.saved()
-    state = held.take()
+    state = held.state_to_sync()
     assert state == LedgerState(one, Memory.WHOLE, Ballot(1, 1))
     assert held.saved() == rc.Promise(one.id, Ballot(1, 1), None)
 
@@ -46,9 +46,9 @@ def test_a_repeated_request_waits_for_the_same_disk_write() -> None:
     voter = chain(2, one)
     first = voter.on_prepare(1, question)
     again = voter.on_prepare(1, question)
-    assert first.take() == again.take() is not None, "the first write is not done yet"
+    assert first.state_to_sync() == again.state_to_sync() is not None, "the first write is not done yet"
     assert first.saved() == again.saved()
-    assert voter.on_prepare(1, question).take() is None, "now it is"
+    assert voter.on_prepare(1, question).state_to_sync() is None, "now it is"
 
 
 def test_a_delayed_disk_write_stores_the_newest_voter_state() -> None:
@@ -56,10 +56,10 @@ def test_a_delayed_disk_write_stores_the_newest_voter_state() -> None:
     voter = chain(2, one)
     early = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
     late = voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), two))
-    newest = late.take()
-    assert early.take() == newest
+    newest = late.state_to_sync()
+    assert early.state_to_sync() == newest
     early.saved()
-    assert voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), two)).take() is None, "one write served both"
+    assert voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), two)).state_to_sync() is None, "one write served both"
 
 
 def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
@@ -78,17 +78,17 @@ def test_a_known_ring_that_is_not_durable_yet_is_awaited() -> None:
     one, two = ring(1), ring(2)
     node = chain(2, one)
     first, again = node.learn(two), node.learn(two)
-    assert again.take() is not None, "a crash would still take the ring away"
+    assert again.state_to_sync() is not None, "a crash would still take the ring away"
     assert save(again) is Verdict.KNOWN and node.confirmed == two
-    assert first.take() is None
-    assert node.learn(two).take() is None, "nothing is written twice"
+    assert first.state_to_sync() is None
+    assert node.learn(two).state_to_sync() is None, "nothing is written twice"
 
 
 def test_the_durable_state_survives_its_encoding() -> None:
     one, two = ring(1), ring(2, (1, 2), b"\x00more")
     voter = chain(2, one)
     vote(voter, one, Ballot(3, 1), two)
-    state = voter.on_accept(1, rc.Accept(one.id, Ballot(4, 1), two)).take()
+    state = voter.on_accept(1, rc.Accept(one.id, Ballot(4, 1), two)).state_to_sync()
     assert state is not None
     assert state.accepted == rc.Accepted(Ballot(4, 1), two)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(state), type=LedgerState) == state
@@ -106,7 +106,7 @@ def test_a_promise_is_binding_and_reports_the_earlier_vote() -> None:
     late = rc.Accept(one.id, Ballot(2, 1), other)
     assert refusal(voter.on_accept(1, late), Reason.OUTBID).promised == Ballot(2, 3)
     refusal(voter.on_prepare(1, rc.Prepare(one.id, Ballot(2, 1))), Reason.OUTBID)
-    assert voter.unfinished == two
+    assert voter.undecided_ring == two
 
 
 def test_a_voter_votes_only_on_the_successor_of_its_newest_ring() -> None:
@@ -124,7 +124,7 @@ def test_a_voter_that_is_behind_catches_up_and_votes_in_one_write() -> None:
     voter = chain(2, one)
     vote(voter, one, Ballot(1, 1), ring(2))
     held = voter.on_prepare(4, rc.Prepare(five.id, Ballot(1, 4), five))
-    assert held.take() == LedgerState(five, Memory.WHOLE, Ballot(1, 4))
+    assert held.state_to_sync() == LedgerState(five, Memory.WHOLE, Ballot(1, 4))
     assert isinstance(held.saved(), rc.Promise)
 
 
@@ -150,7 +150,7 @@ def test_invalid_proposals_change_nothing(sender: int, message: Any) -> None:
     with pytest.raises(PeerError):
         voter.on_prepare(sender, message) if isinstance(message, rc.Prepare) else voter.on_accept(sender, message)
     assert voter.ring == ring(1)
-    assert voter.unfinished is None
+    assert voter.undecided_ring is None
 
 
 def test_one_attempt_cannot_propose_two_rings() -> None:
@@ -274,7 +274,7 @@ def test_an_attempt_reports_that_it_is_late_only_once() -> None:
 def test_a_restart_does_not_use_a_ballot_again() -> None:
     node = chain(1, ring(1))
     held = node.begin(ring(2, body=b"before"))
-    state = held.take()
+    state = held.state_to_sync()
     assert state is not None
     ballot = held.saved().ballot
     assert save(RingChain(1, state).begin(ring(2, body=b"after"))).ballot > ballot
@@ -357,7 +357,7 @@ def test_a_request_on_an_older_ring_learns_of_a_forced_one_only_once_it_is_durab
     node = chain(1, four)
     node.force(forced)
     held = node.on_prepare(2, rc.Prepare(four.id, Ballot(1, 2)))
-    assert held.take() == LedgerState(forced, Memory.WHOLE)
+    assert held.state_to_sync() == LedgerState(forced, Memory.WHOLE)
     assert held.saved() == rc.Refusal(four.id, Ballot(1, 2), Reason.OUTDATED, ring=forced)
 
 

@@ -33,7 +33,7 @@ def test_a_wiped_voter_abstains_on_the_ring_it_knows_and_votes_on_the_next() -> 
     proposer: Proposer = save(counting.begin(two))
     proposer.on_reply(3, save(busy.on_prepare(2, rc.Prepare(one.id, proposer.ballot))))
     proposer.on_reply(3, rc.Promise(one.id, proposer.ballot, None))
-    assert proposer.counting
+    assert proposer.awaits_votes
     recovery = recover_voter(wiped, [counting, busy])
     save(wiped.recover(recovery))
     assert wiped.memory is Memory.ABSTAINING
@@ -110,7 +110,7 @@ def test_a_cluster_counts_as_new_only_once_all_others_report_no_stored_votes() -
     for other in (chain(3, one), chain(3, one, Memory.ABSTAINING), chain(3, one, Memory.RECOVERED), chain(3, ring(2))):
         assert recover_voter(wiped, [lost, other]).memory is None, "two of three were wiped: a lost majority"
     found = recover_voter(wiped, [lost, chain(3, one, Memory.FOUNDING)])
-    assert (found.memory, found.heard) == (Memory.FOUNDING, 2)
+    assert (found.memory, found.answer_count) == (Memory.FOUNDING, 2)
 
 
 def test_a_wiped_voter_votes_immediately_if_all_others_remember_and_no_vote_is_in_progress() -> None:
@@ -318,10 +318,10 @@ def test_a_wiped_voter_that_has_heard_from_all_peers_recovers_with_the_next_forc
     nodes = {1: chain(1, stuck), 2: chain(2, stuck, Memory.LOST), 3: chain(3, stuck, Memory.LOST)}
     again = forced_upon(stuck, left)
     recovery = recover_voter(nodes[2], [nodes[1], nodes[3]])
-    assert recovery.memory is None and recovery.brings_something
+    assert recovery.memory is None and recovery.has_result
     save(nodes[2].recover(recovery))
     assert nodes[2].memory is Memory.LOST
-    assert not recover_voter(nodes[3], [nodes[1]]).brings_something
+    assert not recover_voter(nodes[3], [nodes[1]]).has_result
     for node in (nodes[2], nodes[3]):
         save(node.learn(again))
     assert (nodes[2].memory, nodes[3].memory) == (Memory.RECOVERED, Memory.LOST)

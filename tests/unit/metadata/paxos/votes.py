@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.metadata.paxos import protocol as rc
 from quorate.metadata.paxos.chain import RingChain
-from quorate.metadata.paxos.ledger import Held, LedgerState, Memory
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import End, Proposer
 from quorate.metadata.paxos.protocol import Ballot, Reason, RingValue
 
@@ -21,12 +21,12 @@ def chain(number: int, at: RingValue, memory: Memory = Memory.WHOLE) -> RingChai
     return RingChain(number, LedgerState(at, memory))
 
 
-def save(held: Held[Any]) -> Any:
-    held.take()
+def save(held: HeldReply[Any]) -> Any:
+    held.state_to_sync()
     return held.saved()
 
 
-def refusal(held: Held[Any], reason: Reason) -> rc.Refusal:
+def refusal(held: HeldReply[Any], reason: Reason) -> rc.Refusal:
     reply = save(held)
     assert isinstance(reply, rc.Refusal)
     assert reply.reason == reason
@@ -44,7 +44,7 @@ def decide(chains: dict[int, RingChain], number: int, value: RingValue) -> RingV
     while proposer.outcome is None:
         to, question = questions.pop(0)
         voter = chains[to]
-        held: Held[Any] = (
+        held: HeldReply[Any] = (
             voter.on_prepare(number, question)
             if isinstance(question, rc.Prepare)
             else voter.on_accept(number, question)

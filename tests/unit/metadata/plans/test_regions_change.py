@@ -9,7 +9,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import MembershipChange
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.reloading import Reloading
+from quorate.server.settings.reloading import ConfigurationReloader
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster
@@ -120,7 +120,7 @@ def test_unknown_regions_are_refused_with_their_name() -> None:
 def test_a_node_reports_that_its_configured_region_differs_from_the_ring(
     configured: str, known: str, advice: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    reloading = Reloading(NodeConfiguration(region=configured), None)
+    reloading = ConfigurationReloader(NodeConfiguration(region=configured), None)
     reloading.member = lambda: msgspec.structs.replace(member(1), region=known, weight=1)
     reloading.check_labels()
     assert advice in caplog.text and bool(advice) == bool(caplog.records)
@@ -153,10 +153,10 @@ def test_a_bucket_that_moves_to_another_region_reports_that_until_it_has_arrived
         }
     ]
     now, after = (cluster.nodes[1].bucket_properties(b"carts", after=after) for after in (False, True))
-    assert now.becoming(after)["becomes"] == {"n": 3, "r": 2, "w": 2, "regions": "us"}
+    assert now.with_pending_change(after)["becomes"] == {"n": 3, "r": 2, "w": 2, "regions": "us"}
     cluster.in_haste = True
     cluster.until_steady()
-    assert "becomes" not in now.becoming(now)
+    assert "becomes" not in now.with_pending_change(now)
 
 
 @pytest.mark.extended

@@ -11,7 +11,7 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.plans.risks import RISKS_MAX, refused_for_good, risks
-from quorate.metadata.plans.succession import advanced, with_buckets, with_changes
+from quorate.metadata.plans.succession import advance_stage, with_buckets, with_changes
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import come_back_empty, stocked
 
@@ -53,7 +53,7 @@ def test_following_the_advice_removes_the_risk() -> None:
         name, _, value = found(present)[0][2].strip("`.").split()[-1].partition("=")
         changed = with_buckets(present, with_changes(present, DEFAULTS, {name: value}))
         while changed.ring.transition is not None:
-            changed = advanced(changed)
+            changed = advance_stage(changed)
         assert found(changed) == []
 
 
@@ -61,7 +61,7 @@ def test_copies_that_are_still_being_made_do_not_count() -> None:
     present = cluster("abc", BucketTable(1))
     begun = with_buckets(present, BucketTable(3))
     assert found(begun)[0][1] == "copies are still being made"
-    assert found(advanced(begun)) == []
+    assert found(advance_stage(begun)) == []
 
 
 def test_many_buckets_take_few_lines() -> None:

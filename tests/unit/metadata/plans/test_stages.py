@@ -15,7 +15,7 @@ from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Stage, StagedRing, staged
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.stages import LONG_AGO_MS, abort, connecting, next_stage, steady_ring
+from quorate.metadata.placement.stages import LONG_AGO_MS, abort, next_stage, steady_ring, with_connect_stage
 from quorate.metadata.plans.advance import Waiting, may_advance
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_replace, plan_weight, start
 from tests.property.transition_model import Model, State, chain, member
@@ -82,7 +82,7 @@ def test_an_aborted_plan_leaves_the_ring_as_it_was() -> None:
 
 def test_a_joining_node_that_never_connected_is_not_recorded_as_departed() -> None:
     ring = ring_of(3)
-    back = abort(connecting(start(ring, plan_join(ring, [member(4)], [DEFAULT]))))
+    back = abort(with_connect_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT]))))
     assert back.departed == [], "it may try again"
 
 

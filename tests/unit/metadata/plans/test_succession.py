@@ -13,13 +13,13 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.plans.plan import plan_join, plan_leave
 from quorate.metadata.plans.succession import (
-    advanced,
+    abort_plan,
+    advance_stage,
     check_succession,
     forced,
     hosts_of,
     plan_with_copies,
     started,
-    taken_back,
     with_buckets,
 )
 from tests.property.transition_model import member
@@ -39,7 +39,7 @@ def joined(present: ClusterMetadata, newcomer: Member) -> ClusterMetadata:
 
 def through(present: ClusterMetadata) -> ClusterMetadata:
     while present.ring.transition is not None:
-        following = advanced(present)
+        following = advance_stage(present)
         check_succession(present, following)
         present = following
     return present
@@ -86,7 +86,7 @@ def test_n_r_and_w_need_a_plan_and_other_properties_one_ring_version() -> None:
         assert begun.ring.transition is not None and begun.ring.transition.stage == Stage.READ_OLD
         check_succession(present, begun)
         assert through(begun).buckets == table and through(begun).former is None
-        assert taken_back(begun).buckets == present.buckets
+        assert abort_plan(begun).buckets == present.buckets
     named = with_buckets(present, present.buckets.changed(b"a", {"n": "3"}))
     assert named.ring.transition is None, "it has that already"
 
@@ -96,9 +96,9 @@ def test_a_property_set_during_a_plan_survives_its_abort() -> None:
     lasting = with_buckets(begun, begun.buckets.changed(b"a", {"ttl": "9"}))
     check_succession(begun, lasting)
     assert lasting.buckets.buckets == {b"a": BucketSettings(n=1, ttl=9)}
-    assert taken_back(lasting).buckets.buckets == {b"a": BucketSettings(ttl=9)}
+    assert abort_plan(lasting).buckets.buckets == {b"a": BucketSettings(ttl=9)}
     assert forced(lasting, [3])[0].buckets.buckets == {b"a": BucketSettings(ttl=9)}
-    assert forced(advanced(lasting), [3])[0].buckets == lasting.buckets
+    assert forced(advance_stage(lasting), [3])[0].buckets == lasting.buckets
     with pytest.raises(CallerError, match="cannot be changed while plan"):
         with_buckets(lasting, lasting.buckets.changed(b"other", {"n": "2"}))
 
@@ -106,7 +106,7 @@ def test_a_property_set_during_a_plan_survives_its_abort() -> None:
 def test_quorums_change_only_through_a_plan() -> None:
     steady, table = cluster(3), BucketTable(buckets={b"a": ONE})
     begun = with_buckets(steady, table)
-    reading_new = advanced(begun)
+    reading_new = advance_stage(begun)
     for before, after in (
         (steady, ClusterMetadata(steady.ring, table)),
         (steady, msgspec.structs.replace(begun, former=table)),

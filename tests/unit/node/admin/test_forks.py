@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.metadata.contents import PAST_MAX, following, leaves_out, of_value, to_value
+from quorate.metadata.contents import PAST_MAX, encode_successor, leaves_out, of_value, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.admin.forks import lost_settings
 from tests.unit.small_cluster import SmallCluster, founding
@@ -40,7 +40,7 @@ def test_a_fork_keeps_one_of_two_conflicting_decisions_and_reports_both(
 def ring_after(base: RingValue, bucket: bytes) -> RingValue:
     metadata = of_value(base)
     ring = replace(metadata.ring, version=metadata.ring.version + 1)
-    return following(base, replace(metadata, ring=ring, buckets=table((bucket, {"ttl": "5"}))), base.forced)
+    return encode_successor(base, replace(metadata, ring=ring, buckets=table((bucket, {"ttl": "5"}))), base.forced)
 
 
 def test_a_ring_lists_its_ancestors() -> None:

@@ -16,7 +16,7 @@ from quorate.node.available.plain.replacing import begin_second_round
 from quorate.node.queries.listing.messages import ScanReply
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
-from quorate.values.registers.registers import decode_register, joined
+from quorate.values.registers.registers import decode_register, merge_encoded
 from quorate.values.requests import PutRequest
 from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
 from tests.unit.exchange_cluster import stored_key
@@ -45,7 +45,7 @@ def test_writes_made_while_the_bucket_was_always_writable_again_are_not_lost(bet
     assert isinstance(cluster.put(first, b"k", b"2", seen, delete=delete), PutResult)
     cluster.world.run(50)
     bodies = [body for body in cluster.bodies(b"k") if body is not None]
-    assert decode_register(joined(bodies)).siblings == decode_register(bodies[second - 1]).siblings
+    assert decode_register(merge_encoded(bodies)).siblings == decode_register(bodies[second - 1]).siblings
     cluster.heal(introduced=True)
     configure(cluster, second, conflicts="none")
     cluster.kill(first)

@@ -27,9 +27,9 @@ def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:
     snapshot = dict(one.stamps)
     collect(at(20), one, other)
     one = CollectionStamps(snapshot)
-    assert one.meet(other.stamps, 1) == [0]
+    assert one.merge_peer_stamps(other.stamps, 1) == [0]
     assert one.missed == {0: at(20)} and not one.may_confirm((0,), at(30)) and one.may_confirm((1,), at(30))
-    assert other.meet(one.stamps, 2) == [] and not other.missed
+    assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed
     assert CollectionStamps(one.stamps).missed == {0: at(20)}, "also after a restart"
     one.catch_up(0)
     assert not one.missed and one.may_confirm((0,), at(30))
@@ -38,7 +38,7 @@ def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:
 def test_an_unfinished_confirmation_does_not_count_as_a_missed_collection() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     one.confirm((0,), at(10))
-    assert other.meet(one.stamps, 2) == [] and not other.missed
+    assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed
 
 
 def test_a_late_confirmation_request_is_refused() -> None:
@@ -56,8 +56,8 @@ def test_the_next_collection_timestamp_exceeds_all_known_ones_whatever_the_clock
         return time_of(store.next_stamp(partitions, LAST, 100))
 
     assert (next_ms(0), next_ms(0, 1)) == (100, 1_001)
-    store.meet({0: (at(7_000), 0)}, 1)
-    store.heard((2,), 8_000)
+    store.merge_peer_stamps({0: (at(7_000), 0)}, 1)
+    store.observe_time((2,), 8_000)
     assert (next_ms(0), next_ms(0, 1, 2)) == (7_001, 8_001)
     assert store.latest_ms((0, 1)) == 7_000 and store.latest_ms((9,)) == 0
 
@@ -65,25 +65,25 @@ def test_the_next_collection_timestamp_exceeds_all_known_ones_whatever_the_clock
 def test_a_member_that_joined_later_has_missed_no_collection() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(make_stamp(1, 10), founder)
-    assert other.meet(founder.stamps, 2) == [] and not other.missed
+    assert other.merge_peer_stamps(founder.stamps, 2) == [] and not other.missed
 
 
 def test_a_restored_founder_ignores_its_own_later_collections() -> None:
     earlier, later = make_stamp(1, 10), make_stamp(1, 20)
     other = {0: (earlier, earlier), 1: (at(30), at(30)), 2: (earlier, earlier)}
     founder = CollectionStamps({0: (later, later), 1: (at(30), at(30)), 2: (later, 0), 3: (later, later)})
-    assert founder.compare_alone(other) == [0, 2, 3]
-    founder.meet(other, 1)
+    assert founder.reset_single_node_stamps(other) == [0, 2, 3]
+    founder.merge_peer_stamps(other, 1)
     assert founder.missed == {0: earlier, 2: earlier}
-    assert founder.compare_alone(other) == []
+    assert founder.reset_single_node_stamps(other) == []
 
 
 def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
     """Such a store cannot tell others which copies are outdated."""
     newcomer = CollectionStamps({})
-    newcomer.meet({0: (make_stamp(1, 10),) * 2}, 0)
+    newcomer.merge_peer_stamps({0: (make_stamp(1, 10),) * 2}, 0)
     assert newcomer.missed
-    newcomer.meet({0: (make_stamp(1, 20),) * 2}, 2)
+    newcomer.merge_peer_stamps({0: (make_stamp(1, 20),) * 2}, 2)
     assert newcomer.missed == {0: make_stamp(1, 10)}, "until it is filled"
 
 
@@ -92,8 +92,8 @@ def test_a_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -
     collect(at(10), founder, other)
     founder = CollectionStamps({})  # Set back to when it was alone.
     collect(make_stamp(1, 20), founder)
-    assert other.meet(founder.stamps, 2) == []
-    assert founder.meet(other.stamps, 1) == [0] and founder.missed == {0: at(10)}
+    assert other.merge_peer_stamps(founder.stamps, 2) == []
+    assert founder.merge_peer_stamps(other.stamps, 1) == [0] and founder.missed == {0: at(10)}
     founder.catch_up(0)
     assert not founder.may_confirm((0,), make_stamp(1, 30)), "by that ring it collects nothing any more"
     assert not other.may_confirm((0,), at(10)) and other.may_confirm((0,), at(21))

@@ -10,9 +10,9 @@ from obstore.store import MemoryStore
 
 from quorate.base.errors import CallerError, StartupError, Unavailable
 from quorate.cli.main import run
-from quorate.cli.recovery.backup import _listed
-from quorate.server.backups.in_s3 import S3Archive, drop_spare_parts
-from quorate.server.backups.object_store import ObjectStore, _translated
+from quorate.cli.recovery.backup import _read_for_list
+from quorate.server.backups.in_s3 import S3Archive, drop_redundant_parts
+from quorate.server.backups.object_store import ObjectStore, _translate_error
 from quorate.server.backups.parts import chosen_backup, verify
 from quorate.server.backups.writer import BackupFailed
 from tests.free_ports import held_port
@@ -146,7 +146,7 @@ def test_no_s3_client_is_created_without_credentials(monkeypatch):
 @pytest.mark.parametrize("text", ["403 Forbidden: <Error><Code>Other</Code>sesame</Error>", "bad header sesame"])
 def test_errors_do_not_quote_credentials(monkeypatch, text):
     monkeypatch.setenv("AWS_SESSION_TOKEN", "sesame")
-    assert "sesame" not in str(_translated("s3://bucket", OSError(text)))
+    assert "sesame" not in str(_translate_error("s3://bucket", OSError(text)))
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_no_s3_client_is_created_with_a_malformed_environment_variable(monkeypat
 
 
 def test_a_panic_in_the_s3_library_becomes_an_ordinary_error(store):
-    with pytest.raises(CallerError, match="AWS_"), store._explained("x"):
+    with pytest.raises(CallerError, match="AWS_"), store._translate_errors("x"):
         raise type("PanicException", (BaseException,), {})
 
 
@@ -183,7 +183,7 @@ def test_a_file_list_that_arrives_after_its_files_were_pruned_is_not_a_valid_par
     store.delete([name])
     nodes[1].back_up(THIRD)
     store.upload(name, [late], len(late))
-    assert _listed(S3Archive(store), SECOND).missing == ["n2"]
+    assert _read_for_list(S3Archive(store), SECOND).missing == ["n2"]
 
 
 def test_two_clusters_that_mark_a_prefix_together_do_not_lock_each_other_out(store, tmp_path, monkeypatch):
@@ -232,5 +232,5 @@ def test_only_redundant_backup_parts_are_skipped_for_lack_of_space(store, tmp_pa
         node.engine.close()
     backup = S3Archive(store).read(FIRST)
     for room_bytes, parts in ((backup.size_bytes, 3), (backup.size_bytes - 1, 2), (0, 2)):
-        drop_spare_parts(backup, room_bytes)
+        drop_redundant_parts(backup, room_bytes)
         assert (len(backup.parts), backup.uncovered()[0]) == (parts, 0)

@@ -37,11 +37,11 @@ def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice(
     assert first.missing == PEERS[1:]
     answer(first, 2, 0, 1)
     answer(first, 3, 0, 2)
-    assert (first.missing, first.agreed()) == ([], []), "h2 may have become a member since"
+    assert (first.missing, first.founding_members()) == ([], []), "h2 may have become a member since"
     answer(first, 2, 2, 3)
-    assert first.agreed() == []
+    assert first.founding_members() == []
     answer(first, 3, 2, 4)
-    assert [one.name for one in first.agreed()] == ["h1", "h2", "h3"]
+    assert [one.name for one in first.founding_members()] == ["h1", "h2", "h3"]
 
 
 def test_only_the_first_listed_node_creates_the_cluster() -> None:
@@ -49,7 +49,7 @@ def test_only_the_first_listed_node_creates_the_cluster() -> None:
     for asked_s in (0, 2):
         answer(second, 1, asked_s, asked_s + 1)
         answer(second, 3, asked_s, asked_s + 1)
-    assert (second.missing, second.agreed()) == ([], [])
+    assert (second.missing, second.founding_members()) == ([], [])
 
 
 @pytest.mark.parametrize("changes", [{"id": "f" * 32}, {"weight": 2}])
@@ -59,15 +59,15 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
         answer(first, host, 0, 1)
     answer(first, 2, 2, 3)
     answer(first, 3, 2, 3, **changes)
-    assert first.agreed() == [], "its disk may have been lost since its first answer"
+    assert first.founding_members() == [], "its disk may have been lost since its first answer"
     first.on_silence("h2:7601")
-    assert first.missing == ["h2:7601"] and first.agreed() == []
+    assert first.missing == ["h2:7601"] and first.founding_members() == []
     for host in (2, 3):
         answer(first, host, 4, 5, **(changes if host == 3 else {}))
-    assert first.agreed() == []
+    assert first.founding_members() == []
     for host in (2, 3):
         answer(first, host, 6, 7, **(changes if host == 3 else {}))
-    assert len(first.agreed()) == 3
+    assert len(first.founding_members()) == 3
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_mismatched_settings_are_named_and_create_no_cluster(changes: dict[str, 
     for asked_s in (0, 2):
         assert answer(first, 2, asked_s, asked_s + 1) == ""
         assert words in answer(first, 3, asked_s, asked_s + 1, **changes)
-    assert first.missing == ["h3:7601"] and first.agreed() == []
+    assert first.missing == ["h3:7601"] and first.founding_members() == []
 
 
 @dataclass
@@ -150,12 +150,12 @@ class Machines:
         assert founders is not None
         if isinstance(said, Candidacy):
             assert founders.on_answer(said.peer_address, said, asked_s, self.now_s) == ""
-            if founders.agreed():
+            if founders.founding_members():
                 self.founded += 1
                 host.belong(self.founded)
             return
         founders.on_silence(f"h{to}:7601")
-        if said is not None and founders.believes(asked_s):
+        if said is not None and founders.accepts_reply(asked_s):
             host.belong(said)  # The ring has its id; or its name, and then its disk was lost.
 
     def on_disks(self) -> set[int]:

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import StartupError
-from quorate.server.cluster.identity import Standing, establish, identify
+from quorate.server.cluster.identity import StartupIdentity, establish, identify
 from quorate.server.configuration import load_configuration
 from quorate.server.directory.data_directory import DataDirectory
 
 SECRET = "a secret of more than sixteen bytes"
 
 
-def standing(path: Path, **flags: Any) -> Standing:
+def standing(path: Path, **flags: Any) -> StartupIdentity:
     """Return the settings of a start with `flags`. The directory belongs to the node afterwards."""
     directory = DataDirectory.open(path)
     flags = {"data": str(path), "new_cluster": directory.identity() is None, **flags}

@@ -169,7 +169,7 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
         assert contents(path) == contents(whole)
         assert (path / "cluster.json").read_bytes() == (whole / "cluster.json").read_bytes()
         assert read_marker(path / "store").suspect, "the unclean stop is remembered"
-        assert not upgrading.needs_upgrade(DataDirectory.look(path)[0])
+        assert not upgrading.needs_upgrade(DataDirectory.open_read_only(path)[0])
 
 
 @pytest.mark.extended
@@ -234,7 +234,7 @@ def test_a_node_that_was_down_during_tombstone_collection_detects_that(tmp_path,
 
     collector, other = stamps("a", alive=NOW_MS, collected=NOW_MS), stamps("b", alive=NOW_MS - int(down_days * DAY_MS))
     own = CollectionStamps(other)
-    own.meet(collector, 1)
+    own.merge_peer_stamps(collector, 1)
     assert bool(own.missed) == misses
     assert not CollectionStamps(collector).missed
 
@@ -249,8 +249,8 @@ def test_an_upgraded_cluster_remembers_its_origin(tmp_path, detached):
         upgrade(path)
     cluster = read_cluster_file(path / "cluster.json")
     assert cluster.feature_level == MIGRATING_LEVEL
-    assert upgrading.needs_upgrade(DataDirectory.look(path)[0]) == detached
-    assert DataDirectory.look(path)[0].identity().from_first_release
+    assert upgrading.needs_upgrade(DataDirectory.open_read_only(path)[0]) == detached
+    assert DataDirectory.open_read_only(path)[0].identity().from_first_release
     for metadata in map(of_value, (cluster.founding(), ledger_in(path).ring)):
         assert (metadata.level, metadata.first_release_names) == (MIGRATING_LEVEL, True)
 
@@ -258,7 +258,7 @@ def test_an_upgraded_cluster_remembers_its_origin(tmp_path, detached):
 def test_a_node_that_is_waiting_to_join_gets_a_verifiable_id_in_an_upgrade(tmp_path):
     write_document(tmp_path / "candidate.json", {"node_id": "a" * 32, "name": "n4"})
     upgrade(tmp_path)
-    candidate = DataDirectory.look(tmp_path)[0].candidate()
+    candidate = DataDirectory.open_read_only(tmp_path)[0].candidate()
     assert (candidate.name, candidate.node_id) == ("n4", id_of_key(public_key(candidate.key)))
 
 
@@ -317,7 +317,7 @@ def test_earlier_releases_are_barred_until_the_migration_is_complete(tmp_path, l
     before = read_cluster_file(path / "cluster.json")
     assert (before.feature_level, before.new, before.conflicts) == (MIGRATING_LEVEL, True, "lww")
     assert "migrates" in next(examine(NodeConfiguration(data=str(path)))).text
-    directory = DataDirectory.look(path)[0]
+    directory = DataDirectory.open_read_only(path)[0]
     upgrading.upgrade_directory(NodeConfiguration(data=str(path)), directory)
     directory.require_level(MIGRATING_LEVEL)
     assert json.loads(directory.identity_path.read_text())["format"] == FEATURE_LEVEL_MAX
@@ -337,7 +337,7 @@ def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, 
     with pytest.raises(StartupError, match=UPGRADE_ADVICE):
         upgrade(tmp_path / "empty", name="n1", **empty) if empty else upgrade(path)
     assert files_of(path) == before
-    assert DataDirectory.look(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
+    assert DataDirectory.open_read_only(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
 
 
 def test_a_plan_that_would_be_misread_is_refused_unless_a_member_is_migrated_already(tmp_path, running):

@@ -20,7 +20,7 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import Standing, establish, identify
+from quorate.server.cluster.identity import StartupIdentity, establish, identify
 from quorate.server.cluster.joining import check_membership, prepare
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory import json_files
@@ -29,7 +29,7 @@ from tests.free_ports import free_ports
 from tests.unit.server.cluster_files import cluster_of, member
 
 
-def begin(configuration: NodeConfiguration, directory: DataDirectory) -> Standing:
+def begin(configuration: NodeConfiguration, directory: DataDirectory) -> StartupIdentity:
     standing = identify(configuration, directory)
     establish(standing, directory)
     return standing
@@ -245,7 +245,7 @@ def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_val
     assert (first.settings.secret, first.settings.engine) == (cluster.secret, "rocksdb")
     assert first.cluster_id == cluster.cluster_id
     assert (first.candidacy.peer_address, first.candidacy.name) == (listen["peer_listen"], "n4")
-    directory.stand(Candidate(first.candidacy.id, "n4", first.candidacy.key))
+    directory.save_candidate(Candidate(first.candidacy.id, "n4", first.candidacy.key))
     again = prepare(msgspec.structs.replace(settings, name=""), directory)
     assert again.candidacy == first.candidacy
     directory.close()
@@ -253,7 +253,7 @@ def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_val
 
 def test_a_waiting_node_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path)
-    directory.stand(Candidate("ca" * 16, "n4"))
+    directory.save_candidate(Candidate("ca" * 16, "n4"))
     directory.close()
     assert "is still waiting to join a cluster; start it with --join" in settle_error(tmp_path)
     assert not (tmp_path / "identity.json").exists()
@@ -316,7 +316,7 @@ def test_a_member_with_a_lost_disk_is_restored_even_if_it_first_asked_to_join(tm
     """It is refused, and told to start with --cluster alone. That works in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
-    directory.stand(Candidate("f" * 32, "n2"))
+    directory.save_candidate(Candidate("f" * 32, "n2"))
     standing = begin(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
     assert (standing.identity.number, standing.newborn) == (2, False)
     assert directory.candidate() is None

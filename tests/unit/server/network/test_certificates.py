@@ -19,7 +19,7 @@ from quorate.base.tasks import Tasks
 from quorate.server.configuration import NodeConfiguration, check_configuration, clear_text_warning
 from quorate.server.network import certificates
 from quorate.server.network.certificates import ClientTls, PeerCertificate, read_certificate
-from quorate.server.settings.reloading import Reloading
+from quorate.server.settings.reloading import ConfigurationReloader
 from tests.certificates import DAY_S, Authority
 
 LOCAL = "127.0.0.1:7501"
@@ -168,7 +168,7 @@ def test_optional_tls_with_a_client_ca_warns(
 ) -> None:
     optional = replace(configuration, tls_client_ca=str(tmp_path / "ca.pem"), tls_optional=True)
     first = replace(optional, tls_optional=from_the_start)
-    reloading = Reloading(first, lambda: optional)
+    reloading = ConfigurationReloader(first, lambda: optional)
     ClientTls(first).obey(reloading, MagicMock(), MagicMock())
     reloading.reload()
     assert sum(one.levelno == logging.WARNING and "tls_client_ca" in one.message for one in caplog.records) == 1

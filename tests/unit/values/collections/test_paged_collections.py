@@ -115,9 +115,9 @@ def test_a_record_is_refused_when_its_root_page_has_been_removed():
     body = cluster.bodies(b"k")[0]
     for node in cluster.nodes.values():
         store, key = node.storage.pages, node.pages(b"b", b"k").key
-        assert store.lacking(key, body) is None
+        assert store.missing_pages_error(key, body) is None
         store.remove(key, decode_record(body).elements[-1].value.root)
-        assert store.lacking(key, body) is not None
+        assert store.missing_pages_error(key, body) is not None
 
 
 def test_random_members_are_chosen_through_a_node_without_the_pages():

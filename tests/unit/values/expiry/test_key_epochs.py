@@ -36,5 +36,5 @@ def test_the_fast_path_for_an_undisputed_epoch_agrees_with_the_full_rules(
         ]
         records.append(Record({1: 3, 2: 3}, [], (*heads, *values)))
     short = list(map(shown, records))
-    monkeypatch.setattr(key_epochs, "_undisputed", lambda heads: None)
+    monkeypatch.setattr(key_epochs, "_only_deciding_interval", lambda heads: None)
     assert list(map(shown, records)) == short

@@ -213,7 +213,7 @@ def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumD
     now, after = call.store.bucket_properties(bucket), call.store.bucket_properties(bucket, after=True)
     if now == after:
         return now, msgspec.UNSET
-    return now, msgspec.convert(now.becoming(after)["becomes"], QuorumDocument)
+    return now, msgspec.convert(now.with_pending_change(after)["becomes"], QuorumDocument)
 
 
 def _text(value: object) -> str:

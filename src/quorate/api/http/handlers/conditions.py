@@ -60,7 +60,7 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
         found = await call.perform(lambda session: typed_reads.get_whole(session, call.key))
         result = PutResult(found.context, 0, done=False, before=found)
     for _ in range(ATTEMPTS_MAX):
-        if result.done or result.before is None or not _are_met(call, result.before):
+        if result.done or result.before is None or not _preconditions_hold(call, result.before):
             return result
         result = await (
             write(IF_UNCHANGED, result.before.context) if siblings_of(result.before) else write(IF_ABSENT, None)
@@ -87,7 +87,7 @@ async def _write_if_match(
     return None
 
 
-def _are_met(call: Call, found: GetResult) -> bool:
+def _preconditions_hold(call: Call, found: GetResult) -> bool:
     options, siblings = call.options, siblings_of(found)
     tag = encode_context(found.context) if siblings else None
     modified_ms = max([sibling.time >> 16 for sibling in siblings], default=0)
@@ -111,7 +111,7 @@ def _refuse(detail: str) -> None:
     raise Problem("no-compare-and-set", detail, close=True, outcome="not done")
 
 
-async def unmet(call: Call, before: GetResult) -> web.StreamResponse:
+async def precondition_problem(call: Call, before: GetResult) -> web.StreamResponse:
     """The 412 response to a write whose condition is not met. It includes the key's current value, `before`."""
     token, siblings = encode_context(before.context), siblings_of(before)
     problem = Problem(

@@ -27,7 +27,7 @@ _HEADERS = {
 }
 
 
-async def go_to_page(call: Call) -> web.StreamResponse:
+async def redirect(call: Call) -> web.StreamResponse:
     """Redirect `/` and `/ui` to the dashboard."""
     return web.Response(status=308, text="see /ui/\n", headers={"Location": "/ui/", "Cache-Control": "no-cache"})
 

@@ -36,7 +36,9 @@ async def get_element(call: Call) -> web.StreamResponse:
         if result.collection is None:
             return COUNTER if result.siblings else _kind(call), ()
         kind = result.collection.elements[0].name[:1]
-        return kind, await paged_reads.look(session, call.key, result, lambda one: one.named(kind + call.path["cell"]))
+        return kind, await paged_reads.read_collection(
+            session, call.key, result, lambda one: one.named(kind + call.path["cell"])
+        )
 
     kind, found = await call.perform(read)
     if kind == COUNTER:

@@ -166,7 +166,9 @@ async def list_entries(call: Call) -> web.StreamResponse:
     wanted = option("prefix", b""), option("limit", ROWS_DEFAULT), option("cursor", "")
 
     async def read(session: Session) -> EntriesDocument:
-        return await _listed(session, *await entries.keys(session, call.path["bucket"], option("match", b"*"), *wanted))
+        return await _entries_document(
+            session, *await entries.keys(session, call.path["bucket"], option("match", b"*"), *wanted)
+        )
 
     return json_answer(await call.perform(read))
 
@@ -179,12 +181,12 @@ async def find_entries(call: Call) -> web.StreamResponse:
 
     async def read(session: Session) -> EntriesDocument:
         names, cursor = await listing.scan(session, pattern, option("cursor", ""), option("limit", ROWS_DEFAULT), "")
-        return await _listed(session, list(map(split_name, names)), cursor)
+        return await _entries_document(session, list(map(split_name, names)), cursor)
 
     return json_answer(await call.perform(read))
 
 
-async def _listed(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
+async def _entries_document(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
     found = await for_each(session, keys, partial(_summary, session))
     return EntriesDocument([one for one in found if one.type != "none"], cursor or None)
 

@@ -23,7 +23,7 @@ from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBERS_MAX
 from quorate.interface.store import MembershipChange, Remedy
 from quorate.metadata.plans.losses import Loss
-from quorate.metadata.workers import called
+from quorate.metadata.workers import nodes_named
 
 ACCEPTED = 202
 _REFUSED = "refused"
@@ -133,12 +133,12 @@ class ForceRequest(Loses, frozen=True, kw_only=True):
 
 async def join(call: Call) -> web.StreamResponse:
     request = await read_document(call, JoinRequest)
-    return await _grant(call, MembershipChange("join", *_whom(request)), request.commit)
+    return await _grant(call, MembershipChange("join", *_target_node_or_region(request)), request.commit)
 
 
 async def leave(call: Call) -> web.StreamResponse:
     request = await read_document(call, LeaveRequest)
-    return await _remove(call, MembershipChange("leave", *_whom(request)), request)
+    return await _remove(call, MembershipChange("leave", *_target_node_or_region(request)), request)
 
 
 async def replace(call: Call) -> web.StreamResponse:
@@ -193,7 +193,7 @@ async def force(call: Call) -> web.StreamResponse:
     request = await read_document(call, ForceRequest)
     lost = sorted(set(request.lost))
     members = call.store.ring().members
-    found = {name: called(members, name) for name in lost}
+    found = {name: nodes_named(members, name) for name in lost}
     unknown = [name for name in lost if not found[name]]
     if unknown:
         raise Problem(_REFUSED, f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
@@ -222,7 +222,7 @@ def _remedy(request: Loses) -> Remedy:
     return Remedy(request.delete_buckets, request.accept_partial_transactions)
 
 
-def _whom(request: JoinRequest | LeaveRequest) -> tuple[str, str | None]:
+def _target_node_or_region(request: JoinRequest | LeaveRequest) -> tuple[str, str | None]:
     """The node or the region that the request names. Raises `CallerError` unless it names exactly one of them."""
     if isinstance(request.node, str) and request.region is UNSET:
         return request.node, None

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call
-from quorate.api.http.handlers.conditions import is_conditional, unmet, write_if_met
+from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
 from quorate.api.http.handlers.siblings import answer
 from quorate.api.http.problems import Problem
 from quorate.data.keys import condition_of_context
@@ -71,7 +71,7 @@ async def _put(call: Call, request: PutRequest, conditional: bool) -> web.Stream
         seen: Context | None = call.options.get("Quorate-Context")
         result = await write(condition_of_context(call.store, request.bucket, seen), seen)
     if not result.done and result.before is not None:
-        return await unmet(call, result.before)
+        return await precondition_problem(call, result.before)
     if "return" in call.options:
         try:
             return await get_value(call)

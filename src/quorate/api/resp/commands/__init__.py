@@ -37,8 +37,8 @@ from quorate.api.resp.sequences import handler_in_sequence
 
 _TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
 _KEYS = (expiry, generic, all_keys)
-_CONNECTING = (clients, cluster, sentinel, connection)
-_MODULES = (native, *_TYPES, *_KEYS, *_CONNECTING, transactions, scripts, pubsub, introspection, info)
+_CONNECTION_MODULES = (clients, cluster, sentinel, connection)
+_MODULES = (native, *_TYPES, *_KEYS, *_CONNECTION_MODULES, transactions, scripts, pubsub, introspection, info)
 
 
 _AT_LEADER = (

@@ -44,7 +44,7 @@ def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
     return KeyPattern(text, _database(call))
 
 
-def _shown(call: Call, names: list[bytes]) -> list[bytes]:
+def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:
     return call.connection.shown(names, _database(call))
 
 
@@ -68,13 +68,13 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_database(call), xxh3_64_intdigest(owned))
     cursor = await cursors.text_of(call, subject, begin)
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name, call.scanned_min)
-    names = [name for name in _shown(call, names) if not owned or owned[slot_of_name(name)]]
+    names = [name for name in _names_for_client(call, names) if not owned or owned[slot_of_name(name)]]
     number = cursors.number_of(call, subject, cursor, begin)
     return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(_shown(call, await listing.names(call, _pattern(call, arguments[1]))))
+    return replies.bulks(_names_for_client(call, await listing.names(call, _pattern(call, arguments[1]))))
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
@@ -92,7 +92,7 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
     name = await listing.random_name(call, _pattern(call))
-    return replies.null(call.resp3) if name is None else replies.bulk(*_shown(call, [name]))
+    return replies.null(call.resp3) if name is None else replies.bulk(*_names_for_client(call, [name]))
 
 
 async def flush(call: Call, arguments: list[bytes]) -> bytes:

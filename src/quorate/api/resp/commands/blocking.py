@@ -51,14 +51,14 @@ def _positive(text: bytes, name: str) -> int:
     return int(text)
 
 
-def _one(taken: queues.Popped, resp3: bool) -> list[bytes]:
+def _encode_one_member(taken: queues.Popped, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
         return [replies.bulk(taken.values[0])]
     score, member = taken.entries[0]
     return [replies.bulk(member), replies.double(score, resp3)]
 
 
-def _many(taken: queues.Popped, resp3: bool) -> list[bytes]:
+def _encode_many_members(taken: queues.Popped, resp3: bool) -> list[bytes]:
     if taken.kind == LIST:
         return [replies.bulks(list(taken.values))]
     return [pairs_reply(taken.entries, resp3)]
@@ -79,7 +79,9 @@ def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
     """Define a command of the form `BLPOP key [key …] timeout`."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
-        return _pop(call, arguments[1:-1], kind, last, 1, _one)._replace(timeout_ms=_timeout_ms(arguments[-1]))
+        return _pop(call, arguments[1:-1], kind, last, 1, _encode_one_member)._replace(
+            timeout_ms=_timeout_ms(arguments[-1])
+        )
 
     summary = f"Take the {which}, and wait for one if there is none"
     return blocking(name, parse, (3, ANY_NUMBER), summary, WRITE, "list" if kind == LIST else "sorted-set")
@@ -95,7 +97,7 @@ def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
     count = _positive(options[1], "count") if counted else 1
     if len(options) != 2 * counted:
         raise CallerError("syntax error; the only option is COUNT")
-    return _pop(call, arguments[1:at], kind, last, count, _many)
+    return _pop(call, arguments[1:at], kind, last, count, _encode_many_members)
 
 
 def _blocking_multiple(name: str, kind: bytes, summary: str, group: str) -> Command:

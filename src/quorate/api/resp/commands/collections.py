@@ -23,14 +23,14 @@ _PAGE_MIN: Final = 128
 _PATTERN_BYTES_MAX: Final = 1024
 
 
-def counting(kind: bytes) -> DataCommand:
+def count_command(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         return replies.integer(await elements.look(call, call.key(arguments[1]), kind, len))
 
     return run
 
 
-def containing(kind: bytes) -> DataCommand:
+def contains_command(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         (found,) = await elements.contains(call, call.key(arguments[1]), kind, arguments[2:])
         return replies.integer(found)
@@ -38,14 +38,14 @@ def containing(kind: bytes) -> DataCommand:
     return run
 
 
-def removing(kind: bytes) -> DataCommand:
+def remove_command(kind: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         return replies.integer(await elements.remove(call, call.key(arguments[1]), kind, arguments[2:]))
 
     return run
 
 
-def counting_common(kinds: bytes) -> DataCommand:
+def intercard_command(kinds: bytes) -> DataCommand:
     """SINTERCARD or ZINTERCARD numkeys key [key …] [LIMIT n]"""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
@@ -56,7 +56,9 @@ def counting_common(kinds: bytes) -> DataCommand:
     return run
 
 
-def sampling(kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
+def random_member_command(
+    kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], bytes] | None = None
+) -> DataCommand:
     """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. With the option, `encode` encodes each value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
@@ -96,7 +98,7 @@ def count_of(arguments: list[bytes], least: int) -> int | None:
     return integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None
 
 
-def scanning(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
+def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
     """SSCAN, HSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]. `encode` encodes a member's value."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:

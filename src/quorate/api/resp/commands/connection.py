@@ -22,7 +22,7 @@ REDIS_VERSION = "7.4.0"
 """The Redis version that the node reports. Clients choose their commands by it."""
 _USER = b"default"
 _TOO_MANY = "too many wrong passwords on this connection"
-_TURNED_AWAY_AFTER_MS = 5.0
+_REFUSAL_DELAY_MS = 5.0
 """Delays refusals, so that a client that keeps guessing passwords cannot keep the event loop busy."""
 
 
@@ -111,7 +111,7 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
     if connection.failed_logins < FREE_FAILURES:
         logins.check(user, password, connection.address, judged)
     else:
-        connection.server.scheduler.call_later(_TURNED_AWAY_AFTER_MS, turn_away)
+        connection.server.scheduler.call_later(_REFUSAL_DELAY_MS, turn_away)
 
 
 def ping(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -177,12 +177,12 @@ BEFORE_AUTHENTICATION: list[Command] = [
     Command("quit", quit_, 1, ANY_NUMBER, "Close the connection", CONNECTION, group="connection"),
     Command("reset", reset, 1, 1, "Reset the connection's state", CONNECTION, group="connection"),
 ]
-ENDING = {
+ALWAYS_ALLOWED = {
     command.name.upper().encode(): command for command in BEFORE_AUTHENTICATION if command.name in ("quit", "reset")
 }
 """The commands that work in every state of a connection."""
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
-_AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ENDING}
+_AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
 HTTP: dict[bytes, Command] = {
     name: Command("http", not_http, 1, ANY_NUMBER, "No command: HTTP is refused") for name in (b"POST", b"HOST:")
 }

@@ -12,7 +12,13 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.collections import containing, counting, removing, sampling, scanning
+from quorate.api.resp.commands.collections import (
+    contains_command,
+    count_command,
+    random_member_command,
+    remove_command,
+    scan_command,
+)
 from quorate.api.resp.commands.expiry import UNITS_MS, invalid_time
 from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
 from quorate.base.errors import CallerError
@@ -219,8 +225,8 @@ async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
 
 
 _hincrbyfloat: Final = partial(hincrby, parse=float_amount)
-_hrandfield: Final = sampling(HASH, b"WITHVALUES", replies.optional)
-_hscan: Final = scanning(HASH, replies.optional)
+_hrandfield: Final = random_member_command(HASH, b"WITHVALUES", replies.optional)
+_hscan: Final = scan_command(HASH, replies.optional)
 
 COMMANDS = [
     on_key("hset", hset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP).handled_by(
@@ -233,10 +239,10 @@ COMMANDS = [
     on_key("hgetall", hgetall, 2, 2, "All fields of a hash, with their values", READ, _GROUP),
     on_key("hkeys", hkeys, 2, 2, "All fields of a hash", READ, _GROUP),
     on_key("hvals", hvals, 2, 2, "All values of a hash", READ, _GROUP),
-    on_key("hlen", counting(HASH), 2, 2, "How many fields a hash has", READ, _GROUP),
-    on_key("hexists", containing(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
+    on_key("hlen", count_command(HASH), 2, 2, "How many fields a hash has", READ, _GROUP),
+    on_key("hexists", contains_command(HASH), 3, 3, "Whether a hash has a field", READ, _GROUP),
     on_key("hstrlen", hstrlen, 3, 3, "The size of a field's value in bytes", READ, _GROUP),
-    on_key("hdel", removing(HASH), 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
+    on_key("hdel", remove_command(HASH), 3, VERY_MANY, "Remove fields of a hash", WRITE, _GROUP),
     on_key("hincrby", hincrby, 4, 4, "Add to the number in a field", WRITE, _GROUP),
     on_key("hincrbyfloat", _hincrbyfloat, 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),

@@ -37,7 +37,7 @@ _AS_REDIS: Final = "as_redis"
 _SWITCHES: Final = {"yes": True, "true": True, "no": False, "false": False}
 _NO_EVICTION: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
 _ALWAYS_SAVED: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
-_FIXED: Final = {
+_FIXED_SETTINGS: Final = {
     "maxmemory": ("0", _NO_EVICTION),
     "maxmemory-policy": ("noeviction", _NO_EVICTION),
     "save": ("", _ALWAYS_SAVED),
@@ -68,7 +68,7 @@ def command(connection: RespConnection, arguments: list[bytes]) -> None:
         case b"COUNT":
             answer = len(known)
         case b"LIST":
-            answer = _listed(list(known), named)
+            answer = _filter_command_names(list(known), named)
         case b"GETKEYS" | b"GETKEYSANDFLAGS":
             answer = _keys_of(table.get(named[0]) if named else None, arguments[2:])
         case _:
@@ -76,7 +76,7 @@ def command(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.encode(answer, connection.resp3))
 
 
-def _listed(names: list[str], options: list[str]) -> list[str]:
+def _filter_command_names(names: list[str], options: list[str]) -> list[str]:
     match options:
         case []:
             return names
@@ -131,7 +131,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
         _KEYSPACE_EVENTS.encode(): server.store.notifications.settings.shown_events.encode(),
         _AS_REDIS.encode(): b"yes" if server.as_redis else b"no",
-        **{name.encode(): value.encode() for name, (value, _) in _FIXED.items()},
+        **{name.encode(): value.encode() for name, (value, _) in _FIXED_SETTINGS.items()},
         b"databases": b"%d" % DATABASES,
         b"cluster-enabled": b"no" if server.as_redis else b"yes",
         b"maxclients": b"%d" % connection.server.connections_max,
@@ -144,7 +144,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _without_fixed(changes: dict[str, str]) -> dict[str, str]:
     """Drop the changes that give a fixed setting the value that it has. Raises `CallerError` for another value."""
-    for name, (value, advice) in _FIXED.items():
+    for name, (value, advice) in _FIXED_SETTINGS.items():
         if changes.pop(name, value).lower() != value:
             raise CallerError(f"'{name}' cannot be set: {advice}")
     return changes
@@ -206,7 +206,7 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
     if changes:
         server.change_settings(changes)
     log.slow_ms = threshold_us / 1000
-    log.keep(length)
+    log.trim_to(length)
     pending = connection.pending_reply()
     connection.runs_alone = True
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
-from quorate.api.resp.commands.connection import ENDING, HTTP
+from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.subscriptions import (
@@ -34,8 +34,8 @@ from quorate.data.glob import compile_glob, matches
 from quorate.interface.notifications.protocol import SUBSCRIBES
 
 _GROUP: Final = "pubsub"
-_PUBLISHING: Final = ("pubsub", "loading", "stale", "fast")
-_SUBSCRIBING: Final = ("pubsub", "noscript", "loading", "stale", NOT_IN_TRANSACTIONS)
+_PUBLISH_FLAGS: Final = ("pubsub", "loading", "stale", "fast")
+_SUBSCRIBE_FLAGS: Final = ("pubsub", "noscript", "loading", "stale", NOT_IN_TRANSACTIONS)
 _PATTERN_BYTES_MAX: Final = 1024
 
 
@@ -59,7 +59,7 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         keep_alive(connection.transport)
     connection.subscriber = subscriber
     if not connection.resp3:
-        connection.hold(_ALLOWED, _WHILE_SUBSCRIBED)
+        connection.hold(_SUBSCRIBED_ERROR_TEXT, _WHILE_SUBSCRIBED)
     pending = connection.pending_reply()
     connection.runs_alone = True  # The confirmation promises the events of all later writes, through any node.
 
@@ -146,24 +146,34 @@ def _short(pattern: bytes) -> bytes:
 
 _command: Final = partial(Command, group=_GROUP)
 _SUBSCRIPTIONS: Final = [
-    _command("subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBING),
-    _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBING),
-    _command("ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "Subscribe to sharded channels", _SUBSCRIBING),
-    _command("unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBING),
-    _command("punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "Unsubscribe from patterns", _SUBSCRIBING),
-    _command("sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "End sharded subscriptions", _SUBSCRIBING),
+    _command("subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBE_FLAGS),
+    _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBE_FLAGS),
+    _command(
+        "ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "Subscribe to sharded channels", _SUBSCRIBE_FLAGS
+    ),
+    _command("unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBE_FLAGS),
+    _command(
+        "punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "Unsubscribe from patterns", _SUBSCRIBE_FLAGS
+    ),
+    _command(
+        "sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "End sharded subscriptions", _SUBSCRIBE_FLAGS
+    ),
 ]
-_ALLOWED: Final = "while it is subscribed, a RESP2 connection only executes (P|S)SUBSCRIBE, (P|S)UNSUBSCRIBE, PING, \
+_SUBSCRIBED_ERROR_TEXT: Final = (
+    "while it is subscribed, a RESP2 connection only executes (P|S)SUBSCRIBE, (P|S)UNSUBSCRIBE, PING, \
 QUIT and RESET"
+)
 _WHILE_SUBSCRIBED: Final[dict[bytes, Command]] = {
     **{command.name.upper().encode(): command for command in _SUBSCRIPTIONS},
     b"PING": Command("ping", _ping, 1, 2, ""),
-    **ENDING,
+    **ALWAYS_ALLOWED,
     **HTTP,
 }
 COMMANDS = [
     *_SUBSCRIPTIONS,
-    _command("publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISHING),
-    _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISHING),
+    _command(
+        "publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISH_FLAGS
+    ),
+    _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISH_FLAGS),
     without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "List channels and count subscribers", (), _GROUP),
 ]

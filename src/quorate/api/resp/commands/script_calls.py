@@ -21,12 +21,12 @@ from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.metadata.users import Account
 
-_AGAIN: Final = replies.error("ERR", "the script runs again, with what is missing")
+_RERUN_SCRIPT: Final = replies.error("ERR", "the script runs again, with what is missing")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
 """Each page of a SCAN costs another run of the script, so it has at least this many keys."""
 _KEYS_PER_STEP: Final = 512
-_PUBLISHING: Final = (b"PUBLISH", b"SPUBLISH")
+_PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 class ScriptCalls:
@@ -107,9 +107,9 @@ class ScriptCalls:
             return self._read_outside(command.run, arguments)
         if "noscript" in command.flags:
             return replies.error("ERR", "This Redis command is not allowed from script")
-        if self._read_only and ("write" in command.flags or name in _PUBLISHING):
+        if self._read_only and ("write" in command.flags or name in _PUBLISH_COMMANDS):
             return replies.error("ERR", "Write commands are not allowed from read-only scripts.")
-        if name in _PUBLISHING:
+        if name in _PUBLISH_COMMANDS:
             return self._publish(arguments[1], arguments[2], name == b"SPUBLISH")
         if call.workspace.at_leader:
             return execute(call, command, arguments)
@@ -119,7 +119,7 @@ class ScriptCalls:
         if len(keys) > _KEYS_PER_STEP:
             return NEEDS_STEPS if call.in_script else self._in_steps(command, arguments, keys)
         session = self._lookahead.session_for(call, keys)
-        return _AGAIN if session is None else execute(session, command, arguments)
+        return _RERUN_SCRIPT if session is None else execute(session, command, arguments)
 
     async def _in_steps(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bytes:
         """Load a command's many keys a slice at a time, and then run it."""
@@ -127,7 +127,7 @@ class ScriptCalls:
             self._lookahead.session_for(self._call, keys[at : at + _KEYS_PER_STEP])
             await self._call.pause()
         session = self._lookahead.session_for(self._call, keys)
-        return _AGAIN if session is None else await execute(session, command, arguments)
+        return _RERUN_SCRIPT if session is None else await execute(session, command, arguments)
 
     def _read_outside(self, run: DataCommand, arguments: list[bytes]) -> bytes:
         """Return the reply to a command without keys, such as SCAN.
@@ -149,7 +149,7 @@ class ScriptCalls:
         self._random_keys += is_random
         name = (call.account.name, call.selected, call.resp3, is_random and self._random_keys, *arguments)
         reply = call.workspace.listing(name, read)
-        return _AGAIN if reply is None else reply[0]
+        return _RERUN_SCRIPT if reply is None else reply[0]
 
     def _publish(self, channel: bytes, message: bytes, sharded: bool) -> bytes:
         """Schedule a message for when this run commits, and reply with the current number of subscribers."""

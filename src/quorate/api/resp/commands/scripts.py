@@ -32,7 +32,7 @@ from quorate.data.transactions.lookahead import Lookahead
 from quorate.data.typed import dumps
 
 _GROUP: Final = "scripting"
-_DUMPED: Final = b"application/vnd.quorate.functions+json"
+_DUMP_CONTENT_TYPE: Final = b"application/vnd.quorate.functions+json"
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
 _PATTERN_BYTES_MAX: Final = 1024
 _FUNCTION_USAGE: Final = (
@@ -41,7 +41,7 @@ _FUNCTION_USAGE: Final = (
 )
 
 
-def _evaluating(name: str, summary: str, read_only: bool) -> Command:
+def _eval_command(name: str, summary: str, read_only: bool) -> Command:
     """Define a variant of `EVAL script numkeys [key …] [argument …]`."""
     by_digest, is_function = "sha" in name, "fcall" in name
 
@@ -69,7 +69,7 @@ def _evaluating(name: str, summary: str, read_only: bool) -> Command:
                 return MISSING
             only_reads = read_only or b"no-writes" in flags_of(source)
         there = partial(_at_leader, keys, digest, arguments, only_reads)
-        return await until_known(call, keys, _Runs(digest, source, invocation, only_reads).run, there=there)
+        return await until_known(call, keys, _ScriptRuns(digest, source, invocation, only_reads).run, there=there)
 
     flags = (*(READ if read_only else WRITE), "noscript")
     return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
@@ -95,7 +95,7 @@ async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], onl
         raise
 
 
-class _Runs:
+class _ScriptRuns:
     """The runs of one call of a script. Each passes on what it has learned to the next."""
 
     def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
@@ -124,7 +124,7 @@ class _Runs:
                         await call.pause()
                     lookahead = Lookahead(workspace, self._misses)
                 finally:
-                    long_steps.note(clock.monotonic_ms() - began_ms)
+                    long_steps.record_duration(clock.monotonic_ms() - began_ms)
             self._long_run = ScriptCalls(call.fork(), self._only_reads, lookahead)
             return await scripts.run_in_steps(*self._script, self._long_run)
         finally:
@@ -146,7 +146,7 @@ async def _load(call: Call, body: bytes) -> bytes:
     try:
         server.scripts.check(digest, body)
     finally:
-        long_steps.note(clock.monotonic_ms() - began_ms)
+        long_steps.record_duration(clock.monotonic_ms() - began_ms)
     if new:
         server.store.publish(CHANNEL, body, True)
     return digest
@@ -185,7 +185,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
         return await _list_libraries(call, arguments)
     if action == b"DUMP" and not rest:
         codes = [one.code for one in await libraries.read(call)]
-        return replies.bulk(dumps.payload(_DUMPED, msgspec.json.encode(codes)))
+        return replies.bulk(dumps.payload(_DUMP_CONTENT_TYPE, msgspec.json.encode(codes)))
     if action == b"STATS" and not rest:
         found = await libraries.read(Session(call.database))
         counts = {"libraries_count": len(found), "functions_count": sum([len(one.functions) for one in found])}
@@ -195,7 +195,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"RESTORE" and rest and options[1:] in ([], *[[policy] for policy in _POLICIES]):
         await _load_libraries(call, _codes_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
-        await stored.change(call, partial(_without, rest[0], _may_be_repeat(call)))
+        await stored.change(call, partial(_without_library, rest[0], _may_be_repeat(call)))
     elif action == b"FLUSH" and options in ([], [b"ASYNC"], [b"SYNC"]):
         await stored.change(call, None)
     else:
@@ -207,7 +207,7 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
     server, new = call.connection.server, dict[str, Library]()
     for code in codes:
         await call.pause()
-        library = libraries.compiled(server.scripts, code)
+        library = libraries.compile_library(server.scripts, code)
         new[library.name] = library
 
     def change(present: Sequence[Library]) -> list[Library]:
@@ -226,7 +226,7 @@ def _may_be_repeat(call: Call) -> bool:
     return not server.as_redis and len(server.store.ring().members) > 1
 
 
-def _without(name: bytes, missing_ok: bool, present: Sequence[Library]) -> list[Library]:
+def _without_library(name: bytes, missing_ok: bool, present: Sequence[Library]) -> list[Library]:
     kept = [one for one in present if one.name.encode() != name]
     if len(kept) == len(present) and not missing_ok:
         raise CallerError("Library not found")
@@ -236,7 +236,7 @@ def _without(name: bytes, missing_ok: bool, present: Sequence[Library]) -> list[
 def _codes_in(payload: bytes) -> list[bytes]:
     content_type, body = dumps.parse(payload)
     try:
-        return msgspec.json.decode(body if content_type == _DUMPED else b"", type=list[bytes])
+        return msgspec.json.decode(body if content_type == _DUMP_CONTENT_TYPE else b"", type=list[bytes])
     except msgspec.DecodeError:
         raise CallerError("given type is not a function; pass the reply to FUNCTION DUMP") from None
 
@@ -265,12 +265,12 @@ async def _list_libraries(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    _evaluating("eval", "Run a Lua script", read_only=False),
-    _evaluating("evalsha", "Run a Lua script that was sent before", read_only=False),
-    _evaluating("eval_ro", "Run a Lua script that only reads", read_only=True),
-    _evaluating("evalsha_ro", "Run a Lua script that only reads and was sent before", read_only=True),
-    _evaluating("fcall", "Run a function of a library", read_only=False),
-    _evaluating("fcall_ro", "Run a function that only reads", read_only=True),
+    _eval_command("eval", "Run a Lua script", read_only=False),
+    _eval_command("evalsha", "Run a Lua script that was sent before", read_only=False),
+    _eval_command("eval_ro", "Run a Lua script that only reads", read_only=True),
+    _eval_command("evalsha_ro", "Run a Lua script that only reads and was sent before", read_only=True),
+    _eval_command("fcall", "Run a function of a library", read_only=False),
+    _eval_command("fcall_ro", "Run a function that only reads", read_only=True),
     Command(
         "script", handler_of(_script), 2, ANY_NUMBER, "Load, flush or kill Lua scripts", ("noscript",), group=_GROUP
     ),

@@ -8,13 +8,13 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands.collections import (
-    containing,
+    contains_command,
+    count_command,
     count_of,
-    counting,
-    counting_common,
-    removing,
-    sampling,
-    scanning,
+    intercard_command,
+    random_member_command,
+    remove_command,
+    scan_command,
 )
 from quorate.data.types import algebra, elements, sets
 from quorate.data.types.algebra import Operator
@@ -50,7 +50,7 @@ async def smove(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await sets.move(call, call.key(arguments[1]), call.key(arguments[2]), arguments[3]))
 
 
-def _combining(operator: Operator) -> DataCommand:
+def _combine_command(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         found = await algebra.of_names(call, [call.key(name) for name in arguments[1:]], SET, operator)
         return await long_replies.members(call, found)
@@ -58,7 +58,7 @@ def _combining(operator: Operator) -> DataCommand:
     return run
 
 
-def _storing(operator: Operator) -> DataCommand:
+def _store_command(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         target, *keys = [call.key(name) for name in arguments[1:]]
         return replies.integer(await sets.store_combined(call, target, keys, operator))
@@ -67,24 +67,30 @@ def _storing(operator: Operator) -> DataCommand:
 
 
 _ANY: Final = ANY_NUMBER
-_sintercard: Final = counting_common(SET)
+_sintercard: Final = intercard_command(SET)
 
 COMMANDS = [
     on_key("sadd", sadd, 3, VERY_MANY, "Add members to a set", WRITE, _GROUP),
-    on_key("srem", removing(SET), 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
+    on_key("srem", remove_command(SET), 3, VERY_MANY, "Remove members of a set", WRITE, _GROUP),
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
-    on_key("scard", counting(SET), 2, 2, "How many members a set has", READ, _GROUP),
-    on_key("sismember", containing(SET), 3, 3, "Whether a set has a member", READ, _GROUP),
+    on_key("scard", count_command(SET), 2, 2, "How many members a set has", READ, _GROUP),
+    on_key("sismember", contains_command(SET), 3, 3, "Whether a set has a member", READ, _GROUP),
     on_key("smismember", smismember, 3, _ANY, "Which of these members a set has", READ, _GROUP),
-    on_key("srandmember", sampling(SET), 2, _ANY, "Random members of a set", READ, _GROUP),
+    on_key("srandmember", random_member_command(SET), 2, _ANY, "Random members of a set", READ, _GROUP),
     on_key("spop", spop, 2, _ANY, "Remove random members of a set and answer them", WRITE, _GROUP),
     on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
-    on_key("sscan", scanning(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
-    on_keys("sinter", _combining(Operator.INTERSECTION), 2, _ANY, "What all these sets have", READ, _GROUP),
-    on_keys("sunion", _combining(Operator.UNION), 2, _ANY, "What any of these sets has", READ, _GROUP),
-    on_keys("sdiff", _combining(Operator.DIFFERENCE), 2, _ANY, "What only the first of these sets has", READ, _GROUP),
-    on_keys("sinterstore", _storing(Operator.INTERSECTION), 3, _ANY, "Store what all these sets have", WRITE, _GROUP),
-    on_keys("sunionstore", _storing(Operator.UNION), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
-    on_keys("sdiffstore", _storing(Operator.DIFFERENCE), 3, _ANY, "Store what only the first set has", WRITE, _GROUP),
+    on_key("sscan", scan_command(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
+    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY, "What all these sets have", READ, _GROUP),
+    on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY, "What any of these sets has", READ, _GROUP),
+    on_keys(
+        "sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY, "What only the first of these sets has", READ, _GROUP
+    ),
+    on_keys(
+        "sinterstore", _store_command(Operator.INTERSECTION), 3, _ANY, "Store what all these sets have", WRITE, _GROUP
+    ),
+    on_keys("sunionstore", _store_command(Operator.UNION), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
+    on_keys(
+        "sdiffstore", _store_command(Operator.DIFFERENCE), 3, _ANY, "Store what only the first set has", WRITE, _GROUP
+    ),
     on_keys("sintercard", _sintercard, 3, _ANY, "How many members all these sets have", READ, _GROUP, (2, 2, 1), 1),
 ]

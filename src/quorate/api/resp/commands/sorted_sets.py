@@ -14,7 +14,13 @@ from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
-from quorate.api.resp.commands.collections import counting, counting_common, removing, sampling, scanning
+from quorate.api.resp.commands.collections import (
+    count_command,
+    intercard_command,
+    random_member_command,
+    remove_command,
+    scan_command,
+)
 from quorate.api.resp.options import INTEGER_MAX, counted_keys, parse_options
 from quorate.base.errors import CallerError
 from quorate.base.numbers import number_of
@@ -238,7 +244,7 @@ def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Comma
 def _count_range(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse_range(arguments[2:], (), implied)
-        return replies.integer(len(await sorted_sets.look(call, call.key(arguments[1]), chosen.span)))
+        return replies.integer(len(await sorted_sets.read_sorted_set(call, call.key(arguments[1]), chosen.span)))
 
     return run
 
@@ -294,16 +300,16 @@ def _parse_combination(
     return how, with_scores
 
 
-def _combining(name: str, operator: Operator, summary: str) -> Command:
+def _combine_command(name: str, operator: Operator, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         how, with_scores = _parse_combination(call, arguments, operator, stores=False)
-        entries = await slices.in_order(call, await sorted_sets.combined(call, how))
+        entries = await slices.sort_in_steps(call, await sorted_sets.combine_sorted_sets(call, how))
         return await _members_reply(call, entries, with_scores)
 
     return on_keys(name, run, 3, ANY_NUMBER, summary, READ, _GROUP, (2, 2, 1), count_at=1)
 
 
-def _storing(name: str, operator: Operator, summary: str) -> Command:
+def _store_command(name: str, operator: Operator, summary: str) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         how, _ = _parse_combination(call, arguments, operator, stores=True)
         return replies.integer(await sorted_sets.store_combined(call, call.key(arguments[1]), how))
@@ -312,18 +318,18 @@ def _storing(name: str, operator: Operator, summary: str) -> Command:
 
 
 _ANY: Final = ANY_NUMBER
-_zrandmember: Final = sampling(SORTED_SET, b"WITHSCORES", replies.double)
-_zscan: Final = scanning(SORTED_SET, replies.double)
-_zintercard: Final = counting_common(sorted_sets.COMBINABLE)
+_zrandmember: Final = random_member_command(SORTED_SET, b"WITHSCORES", replies.double)
+_zscan: Final = scan_command(SORTED_SET, replies.double)
+_zintercard: Final = intercard_command(sorted_sets.COMBINABLE)
 
 
 COMMANDS = [
     on_key("zadd", zadd, 4, VERY_MANY, "Give members of a sorted set a score", WRITE, _GROUP),
     on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
-    on_key("zrem", removing(SORTED_SET), 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
+    on_key("zrem", remove_command(SORTED_SET), 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
     on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
-    on_key("zcard", counting(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
+    on_key("zcard", count_command(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
     on_key("zrank", zrank, 3, 4, "How many members are before this one", READ, _GROUP),
     on_key("zrevrank", partial(zrank, reverse=True), 3, 4, "How many members are after this one", READ, _GROUP),
     on_key("zrandmember", _zrandmember, 2, 4, "Random members of a sorted set", READ, _GROUP),
@@ -343,13 +349,13 @@ COMMANDS = [
     on_key("zremrangebyrank", _remove_range(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
     on_key("zremrangebyscore", _remove_range(_BY_SCORE), 4, 4, "Remove members in a range of scores", WRITE, _GROUP),
     on_key("zremrangebylex", _remove_range(_BY_NAME), 4, 4, "Remove members in a range of names", WRITE, _GROUP),
-    _combining("zunion", Operator.UNION, "What any of these sorted sets has"),
-    _combining("zinter", Operator.INTERSECTION, "What all these sorted sets have"),
-    _combining("zdiff", Operator.DIFFERENCE, "What only the first of these sorted sets has"),
+    _combine_command("zunion", Operator.UNION, "What any of these sorted sets has"),
+    _combine_command("zinter", Operator.INTERSECTION, "What all these sorted sets have"),
+    _combine_command("zdiff", Operator.DIFFERENCE, "What only the first of these sorted sets has"),
     on_keys(
         "zintercard", _zintercard, 3, _ANY, "How many members all these sorted sets have", READ, _GROUP, (2, 2, 1), 1
     ),
-    _storing("zunionstore", Operator.UNION, "Store what any of these sorted sets has"),
-    _storing("zinterstore", Operator.INTERSECTION, "Store what all these sorted sets have"),
-    _storing("zdiffstore", Operator.DIFFERENCE, "Store what only the first sorted set has"),
+    _store_command("zunionstore", Operator.UNION, "Store what any of these sorted sets has"),
+    _store_command("zinterstore", Operator.INTERSECTION, "Store what all these sorted sets have"),
+    _store_command("zdiffstore", Operator.DIFFERENCE, "Store what only the first sorted set has"),
 ]

@@ -172,7 +172,7 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
-def _adding(name: str, sign: int, arguments: int, summary: str) -> Command:
+def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Command:
     command = on_key(name, partial(add, sign=sign), arguments, arguments, summary, WRITE, "string")
     return command.handled_by(plain.add_or(sign, command.handler))
 
@@ -196,9 +196,9 @@ COMMANDS = [
     on_key("getdel", getdel, 2, 2, "Delete a key and answer its value", WRITE, _GROUP),
     on_key("append", append, 3, 3, "Append to a value", WRITE, _GROUP),
     on_key("setrange", setrange, 4, 4, "Overwrite a part of a value", WRITE, _GROUP),
-    _adding("incr", 1, 2, "Add 1 to a number"),
-    _adding("decr", -1, 2, "Subtract 1 from a number"),
-    _adding("incrby", 1, 3, "Add to a number"),
-    _adding("decrby", -1, 3, "Subtract from a number"),
+    _increment_command("incr", 1, 2, "Add 1 to a number"),
+    _increment_command("decr", -1, 2, "Subtract 1 from a number"),
+    _increment_command("incrby", 1, 3, "Add to a number"),
+    _increment_command("decrby", -1, 3, "Subtract from a number"),
     on_key("incrbyfloat", incrbyfloat, 3, 3, "Add a fraction to a number", WRITE, "string"),
 ]

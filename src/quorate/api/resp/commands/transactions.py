@@ -17,7 +17,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
-from quorate.api.resp.commands.connection import ENDING, HTTP
+from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import Transaction
 from quorate.base import limits
@@ -110,7 +110,7 @@ _IN_TRANSACTION: Final[dict[bytes, Command]] = {
     b"DISCARD": _DISCARD.handled_by(_discard),
     b"MULTI": _MULTI.handled_by(_error("MULTI calls can not be nested")),
     b"WATCH": _WATCH.handled_by(_error("WATCH inside MULTI is not allowed")),
-    **ENDING,
+    **ALWAYS_ALLOWED,
     **HTTP,
 }
 """The commands that run immediately between MULTI and EXEC. All others are queued."""

@@ -48,7 +48,7 @@ class Sentinel:
         """True if no ready node is known."""
         self._is_ready: dict[int, bool] = {}
         """The results of the latest probes, for the master and the candidates before it."""
-        self._probing: set[int] = set()
+        self._probes_in_flight: set[int] = set()
         self._waiting: list[Callable[[None], None]] = []
         self._down_ticks = 0
         self._task = tasks.add("sentinel", self._tick)
@@ -87,12 +87,12 @@ class Sentinel:
         return _PROBE_INTERVAL_MS
 
     def _probe(self, number: int) -> None:
-        if number not in self._probing:
-            self._probing.add(number)
+        if number not in self._probes_in_flight:
+            self._probes_in_flight.add(number)
             self._store.notifications.ask(PROBE, partial(self._on_probed, number), number)
 
     def _on_probed(self, number: int, answer: list[bytes] | Failure) -> None:
-        self._probing.remove(number)
+        self._probes_in_flight.remove(number)
         self._is_ready[number] = answer == []
         self._choose()
 

@@ -20,7 +20,7 @@ from quorate.interface.store import Store
 
 UPDATE: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
-_PATIENCE_MS: Final = 250
+_PEER_WAIT_MS: Final = 250
 """How long a confirmation waits for a peer. A slower peer counts the subscriber late, but loses no message."""
 _SILENCE_MS: Final = 1_500
 """An unreachable node's subscribers count for this long after its last update, because suspicions can be brief."""
@@ -61,7 +61,7 @@ class SubscriberCounts:
         for copy in self._copies.values() if self._is_on() else ():
             count += copy.counts.get((SHARDED if sharded else CHANNEL, channel), 0)
             if not sharded:
-                count += sum([copy.counts[PATTERN, pattern] for pattern in copy.patterns.matching(channel)])
+                count += sum([copy.counts[PATTERN, pattern] for pattern in copy.patterns.matching_patterns(channel)])
         return count
 
     def renew(self) -> None:
@@ -77,7 +77,7 @@ class SubscriberCounts:
         self._send_to_all(even_if_empty=False)
         if self._is_sending():
             self._waiting[reply] = None
-            self._scheduler.call_later(_PATIENCE_MS, partial(self._release, reply))
+            self._scheduler.call_later(_PEER_WAIT_MS, partial(self._release, reply))
         else:
             reply()
 

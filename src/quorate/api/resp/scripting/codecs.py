@@ -166,13 +166,13 @@ class Conversion:
         values: list[Any] = []
         try:
             while at < len(text) and len(values) < min(limit, _TABLES_MAX):
-                value, at = self._unpacked(text, at)
+                value, at = self._unpack_msgpack(text, at)
                 values.append(value)
         except (IndexError, struct.error):
             raise CallerError(_MISSING) from None
         return [-1 if at == len(text) else at, *values]
 
-    def _unpacked(self, text: bytes, at: int) -> tuple[Any, int]:
+    def _unpack_msgpack(self, text: bytes, at: int) -> tuple[Any, int]:
         self._count(_VALUE_BYTES)
         marker, at = text[at], at + 1
         if not 128 <= marker < 224:
@@ -193,8 +193,8 @@ class Conversion:
             return text[at : at + size], at + size
         table = self._table()
         for place in range(1, size + 1):
-            key, at = (place, at) if 144 <= marker < 222 else self._unpacked(text, at)
-            table[_key(key)], at = self._unpacked(text, at)
+            key, at = (place, at) if 144 <= marker < 222 else self._unpack_msgpack(text, at)
+            table[_key(key)], at = self._unpack_msgpack(text, at)
         return table, at
 
     def to_binary(self, number: float, letter: bytes, size: int, little: bool) -> list[bytes]:
@@ -213,9 +213,9 @@ class Conversion:
 
     def to_msgpack(self, values: Any, count: int) -> list[bytes]:
         given = dict(self._entries(values))
-        return [b"".join([self._packed(given.get(place), 0) for place in range(1, count + 1)])]
+        return [b"".join([self._pack_msgpack(given.get(place), 0) for place in range(1, count + 1)])]
 
-    def _packed(self, value: Any, depth: int) -> bytes:
+    def _pack_msgpack(self, value: Any, depth: int) -> bytes:
         kind = type(value)
         if type(value) is bytes:
             size = len(value)
@@ -230,7 +230,7 @@ class Conversion:
         is_array = all(type(key) is int and 0 < key <= len(entries) for key, _ in entries)
         parts = [_header(len(entries), 144, 16, 220) if is_array else _header(len(entries), 128, 16, 222)]
         for part in map(itemgetter(1), sorted(entries)) if is_array else chain.from_iterable(entries):
-            parts.append(self._packed(part, depth + 1))
+            parts.append(self._pack_msgpack(part, depth + 1))
             if not len(parts) % _FEW_VALUES:
                 self._check()
         return b"".join(parts)

@@ -53,7 +53,7 @@ class Library(msgspec.Struct, frozen=True):
 _decode: Final = msgspec.json.Decoder(Library).decode
 
 
-def compiled(scripts: Scripts, code: bytes) -> Library:
+def compile_library(scripts: Scripts, code: bytes) -> Library:
     """Run a library's code to learn its functions. Raises `CallerError`."""
     if not code.startswith(b"#!"):
         raise CallerError("Missing library metadata")
@@ -130,7 +130,7 @@ class Libraries:
 
         async def body(inside: Session) -> None:
             before = [] if change is None else await read(inside)
-            after = [] if change is None else _checked(change(before))
+            after = [] if change is None else _check_libraries(change(before))
             if not after or sorted(after, key=lambda one: one.name) != before:
                 fields: list[elements.Member] = [(one.name.encode(), msgspec.json.encode(one)) for one in after]
                 await elements.replace(inside, _KEY, HASH, fields, NEVER)
@@ -148,7 +148,7 @@ async def read(session: Session) -> list[Library]:
         raise CallerError(f"{FUNCTIONS.decode()}:libraries holds other data; run FUNCTION FLUSH") from None
 
 
-def _checked(libraries: list[Library]) -> list[Library]:
+def _check_libraries(libraries: list[Library]) -> list[Library]:
     if sum([len(one.code) for one in libraries]) > SCRIPTS_BYTES_MAX:
         raise CallerError(f"all libraries together have at most {SCRIPTS_BYTES_MAX // MIB} MiB")
     names: set[str] = set()

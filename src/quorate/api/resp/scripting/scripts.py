@@ -91,13 +91,13 @@ class Scripts:
         if new:
             flags_of(body)
             check_size(body)
-            self._keep(digest, body)
+            self._cache_body(digest, body)
         return digest, new
 
     def check(self, digest: bytes, body: bytes) -> None:
         """Compile a script that `add` has stored. If it is invalid, drop it and raise `CallerError`."""
         try:
-            self._compiled(digest, body)
+            self._compile(digest, body)
         except CallerError:
             self._forget(digest)
             raise
@@ -105,11 +105,11 @@ class Scripts:
     def receive(self, body: bytes, digest: bytes = b"") -> None:
         """Store a script that another node has published, or a library under the id `digest`."""
         if len(body) <= limits.SCRIPTS_BYTES_MAX and (digest := digest or digest_of(body)) not in self._bodies:
-            self._keep(digest, body)
+            self._cache_body(digest, body)
 
     def list_functions(self, code: bytes) -> bytes:
         """Return the reply of `LuaSandbox.list_functions` for a library's code. Raises `CallerError`."""
-        library = self._compiled(b"", code)
+        library = self._compile(b"", code)
         assert self._sandbox is not None, "it has compiled the library"
         done, reply, _ = self._sandbox.list_functions(library)
         if not done:
@@ -133,7 +133,7 @@ class Scripts:
         if digest in self._bodies:
             self._bodies[digest] = self._bodies.pop(digest)  # Move it to the end of the eviction order.
 
-        function = self._compiled(digest, body)
+        function = self._compile(digest, body)
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
         commands.limit_by(sandbox.is_late)
@@ -156,7 +156,7 @@ class Scripts:
         finally:
             self.long_runs.remove(commands)
 
-    def _compiled(self, digest: bytes, body: bytes) -> Any:
+    def _compile(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
             self._sandbox = LuaSandbox()
             self._functions.clear()
@@ -167,7 +167,7 @@ class Scripts:
                 self._functions[digest] = function
         return function
 
-    def _keep(self, digest: bytes, body: bytes) -> None:
+    def _cache_body(self, digest: bytes, body: bytes) -> None:
         self._bodies[digest] = body
         self._bytes += len(body)
         while len(self._bodies) > limits.SCRIPTS_MAX or self._bytes > limits.SCRIPTS_BYTES_MAX:

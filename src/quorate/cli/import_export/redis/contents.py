@@ -59,18 +59,18 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
     """Read `keys` from Redis. Consume each `Content` before taking the next, so that only one page is in memory."""
     server, room = shard.server, shard.health.check(shard.server)
     lifetime, now_ms = (b"PEXPIRETIME", 0) if shard.has_expiry_times else (b"PTTL", int(time.time() * 1000))
-    heads = list(server.each((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
+    heads = list(server.pipeline_commands((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
     kinds = dict(zip(keys, heads[::2], strict=True))
     planned = plans(server, kinds, room)
     requests = ((_first_page(kinds[key], key, plan), plan.reply_bytes) for key, plan in planned.items())
-    for key, left, page in zip(keys, heads[1::2], server.each_within(requests, room.page_bytes), strict=True):
+    for key, left, page in zip(keys, heads[1::2], server.pipeline_within(requests, room.page_bytes), strict=True):
         commands = _commands(server, key, (kinds[key], left, page), planned[key], shard.has_field_ttls)
         yield Content(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
 def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[Content]:
     """Read `keys` from Quorate, assuming that they have the types in `kinds`, which saves a quorum read for each."""
-    replies = server.each(command for key in keys for command in _reads_of_copy(kinds[key], key))
+    replies = server.pipeline_commands(command for key in keys for command in _reads_of_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
         if kind in _COLLECTIONS:
@@ -93,7 +93,7 @@ def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
 
 
 def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
-    for value, content_type, *_ in server.checked(reply)[1]:
+    for value, content_type, *_ in server.raise_if_error(reply)[1]:
         if content_type == _HYPERLOGLOG_TYPE:
             yield _put_registers(key, zlib.decompress(b64decode(json.loads(value)["registers"])))
         elif content_type.startswith(_COLLECTION_TYPES):
@@ -121,17 +121,17 @@ def _first_page(kind: Any, key: bytes, plan: Plan) -> Command:
 def _commands(
     server: Server, key: bytes, replies: tuple[Any, Any, Any], plan: Plan, field_ttls: bool
 ) -> Iterator[Command]:
-    kind, left, page = server.checked(replies[0]), server.checked(replies[1]), replies[2]
+    kind, left, page = server.raise_if_error(replies[0]), server.raise_if_error(replies[1]), replies[2]
     if kind == b"none" or left == -2:
         return
     if plan.refusal:
         raise KeyRefused(plan.refusal)
     if kind == b"string":
-        if server.checked(page) is not None:
+        if server.raise_if_error(page) is not None:
             registers = registers_in(page)
             yield (b"SET", key, page) if registers is None else _put_registers(key, registers)
     elif kind in _SCANS:
-        yield from _members(server, key, kind, server.checked(page), plan.pace, field_ttls and kind == b"hash")
+        yield from _members(server, key, kind, server.raise_if_error(page), plan.pace, field_ttls and kind == b"hash")
     elif kind == b"list":
         for elements in pages(server, page, partial(_elements_after, key), plan.pace):
             yield from _writes(b"RPUSH", key, elements)
@@ -186,7 +186,7 @@ def digest(content: Content) -> int:
         verb = command[0]
         width = _WORDS_OF_MEMBER.get(verb)
         if width is None:
-            total += xxh3_128_intdigest(encode(streams.compared(command)))
+            total += xxh3_128_intdigest(encode(streams.comparable_form(command)))
             continue
         for at in range(2, len(command), width):
             position += verb == b"RPUSH"
@@ -216,7 +216,7 @@ def plans(server: Server, kinds: dict[bytes, Any], room: Room) -> dict[bytes, Pl
     The plans ensure that no request has a reply that Redis lacks the memory for.
     """
     questions = {key: _questions(kind, key) for key, kind in kinds.items()}
-    replies = iter(list(server.each(command for commands in questions.values() for command in commands)))
+    replies = iter(list(server.pipeline_commands(command for commands in questions.values() for command in commands)))
     return {key: _plan(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}
 
 
@@ -248,13 +248,13 @@ def registers_in(value: bytes) -> bytes | None:
         words = (int.from_bytes(value[at : at + 3], "little") for at in range(_HEADER_BYTES, len(value), 3))
         registers = bytes(word >> shift & 63 for word in words for shift in (0, 6, 12, 18))
     elif value.startswith(_SPARSE):
-        registers = _expanded(value[_HEADER_BYTES:])
+        registers = _expand_sparse_registers(value[_HEADER_BYTES:])
     else:
         return None
     return registers if len(registers) == REGISTERS and max(registers) <= REGISTER_MAX else None
 
 
-def _expanded(runs: bytes) -> bytes:
+def _expand_sparse_registers(runs: bytes) -> bytes:
     """Expand Redis's sparse encoding into one byte for each register.
 
     A run of zeros is 00llllll or 01llllll llllllll, and a run of a value is 1vvvvvll. All fields count from 1.

@@ -44,34 +44,36 @@ class Copier:
     patience_s: float
 
     def scan(self, cursor: str, count: int) -> tuple[str, list[bytes]]:
-        following, keys = self._once(partial(self.shard.server.call, b"SCAN", cursor.encode(), b"COUNT", b"%d" % count))
+        following, keys = self._request_with_retries(
+            partial(self.shard.server.call, b"SCAN", cursor.encode(), b"COUNT", b"%d" % count)
+        )
         return following.decode(), list(dict.fromkeys(keys))
 
     def copy(self, keys: list[bytes], persist: bool = False) -> dict[bytes, str]:
         """Copy `keys`, and return the reason for each refused key. With `persist`, the bucket's `ttl` is not
         applied."""
-        reasons = self._patiently(keys, partial(self._copy, persist))
+        reasons = self._retry_remaining_keys(keys, partial(self._copy, persist))
         return {key: reason for key, reason in reasons.items() if reason}
 
-    def differing(self, keys: list[bytes]) -> list[bytes]:
-        original = self._patiently(keys, partial(_summarise, self._read))
+    def differing_keys(self, keys: list[bytes]) -> list[bytes]:
+        original = self._retry_remaining_keys(keys, partial(_summarise, self._read))
         kinds = {key: summary.kind for key, summary in original.items()}
         read_copies = partial(contents.read_copies, self.target, kinds, self.shard.has_field_ttls)
-        copied = self._patiently(keys, partial(_summarise, read_copies))
+        copied = self._retry_remaining_keys(keys, partial(_summarise, read_copies))
         return [key for key in keys if not self._same(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:
         """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
-        exists = self._patiently(keys, partial(_ask_each, self.shard.server, b"EXISTS"))
+        exists = self._retry_remaining_keys(keys, partial(_ask_each, self.shard.server, b"EXISTS"))
         gone = [key for key in exists if not exists[key] and not self._collides(key)]
         if gone:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
-        return sum(self._patiently(gone, partial(_ask_each, self.target, b"DEL")).values())
+        return sum(self._retry_remaining_keys(gone, partial(_ask_each, self.target, b"DEL")).values())
 
     def libraries(self) -> dict[bytes, bytes]:
         """Return the code of each function library of Redis, by name. Raises `Forbidden`."""
         try:
-            listed = self._once(partial(self.shard.server.call, b"FUNCTION", b"LIST", b"WITHCODE"))
+            listed = self._request_with_retries(partial(self.shard.server.call, b"FUNCTION", b"LIST", b"WITHCODE"))
         except KeyRefused:  # Redis before version 7 has no functions.
             return {}
         described = [dict(zip(one[::2], one[1::2], strict=True)) for one in listed]
@@ -79,11 +81,11 @@ class Copier:
 
     def load_library(self, code: bytes) -> None:
         """Add a library to Quorate, or replace the one of its name. Raises `KeyRefused` and `Forbidden`."""
-        self._once(partial(self.target.call, b"FUNCTION", b"LOAD", b"REPLACE", code))
+        self._request_with_retries(partial(self.target.call, b"FUNCTION", b"LOAD", b"REPLACE", code))
 
     def check_source(self) -> None:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
-        self._once(partial(self.shard.health.check, self.shard.server))
+        self._request_with_retries(partial(self.shard.health.check, self.shard.server))
 
     def _same(self, original: Summary, copied: Summary) -> bool:
         if original.digest is None or original.digest != copied.digest:
@@ -102,7 +104,7 @@ class Copier:
         writes = _Writes(self.target)
         try:
             for content in self._read(keys):
-                writes.add(content.key, _replacing(content, persist))
+                writes.add(content.key, _replacement_commands(content, persist))
             writes.flush()
         finally:
             reasons.update(dict.fromkeys(writes.stored, ""))
@@ -113,15 +115,17 @@ class Copier:
         if writes.failure is not None:
             raise writes.failure
 
-    def _once(self, request: Callable[[], T]) -> T:
-        """Like `_patiently`, for one request without a key."""
+    def _request_with_retries(self, request: Callable[[], T]) -> T:
+        """Like `_retry_remaining_keys`, for one request without a key."""
 
         def step(_: list[bytes], results: dict[bytes, T]) -> None:
             results[b""] = request()
 
-        return self._patiently([b""], step)[b""]
+        return self._retry_remaining_keys([b""], step)[b""]
 
-    def _patiently(self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]) -> dict[bytes, T]:
+    def _retry_remaining_keys(
+        self, keys: list[bytes], step: Callable[[list[bytes], dict[bytes, T]], None]
+    ) -> dict[bytes, T]:
         """Repeat `step` for the keys that have no result yet."""
         results: dict[bytes, T] = {}
         deadline, delay_s = inf, DELAY_MIN_S
@@ -146,9 +150,9 @@ def _refuse_name() -> Command:
 
 
 def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:
-    for key, reply in zip(keys, server.each((verb, key) for key in keys), strict=True):
+    for key, reply in zip(keys, server.pipeline_commands((verb, key) for key in keys), strict=True):
         try:
-            results[key] = server.checked(reply)
+            results[key] = server.raise_if_error(reply)
         except KeyRefused:  # Quorate has refused the key: its name is too long, or its bucket is read-only.
             results[key] = int(verb == b"EXISTS")
 
@@ -164,7 +168,7 @@ def _summarise(
         results[content.key] = Summary(content.kind, digest, content.expires_ms)
 
 
-def _replacing(content: Content, persist: bool) -> Iterator[Command]:
+def _replacement_commands(content: Content, persist: bool) -> Iterator[Command]:
     key, expiry = content.key, b"%d" % content.expires_ms
     first = next(content.commands, None)
     if first is not None and first[0] == b"SET":
@@ -216,10 +220,10 @@ class _Writes:
             self._complete.append(key)
 
     def flush(self) -> None:
-        replies = self._target.each((command for _, command in self._queue), WRITE_BYTES_MAX)
+        replies = self._target.pipeline_commands((command for _, command in self._queue), WRITE_BYTES_MAX)
         for (key, _), reply in zip(self._queue, replies, strict=True):
             try:
-                self._target.checked(reply)
+                self._target.raise_if_error(reply)
                 self.begun.add(key)
             except KeyRefused as error:
                 # Keep only a key's first failure, because it may be the cause of later refusals.

@@ -117,7 +117,7 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
         wait_for_primary(source.shards[0].server, settings.patience_s)
         name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
         wanted = Position(asyncio.run(_cluster_id(settings)), source.run_ids, source.database)
-        journal_path, rejects_path = settings.files_beside(Path(name))
+        journal_path, rejects_path = settings.journal_and_report_paths(Path(name))
         check_own_files(journal_path, rejects_path, [path for path in tls if path])
         journal = Journal(journal_path, wanted, settings.restart)
         if journal.resumed:
@@ -246,10 +246,10 @@ class _Migration:
         result, copier, cursor = self._result, self._copiers[shard], ""
         while cursor != "0":
             cursor, keys = copier.scan(cursor or "0", self._batch)
-            if changed := copier.differing(keys):
+            if changed := copier.differing_keys(keys):
                 self._journal.save(shard.database, changed)
                 reasons = copier.copy(changed, persist=True)
-                reasons |= dict.fromkeys(copier.differing([k for k in changed if k not in reasons]), STILL_DIFFERS)
+                reasons |= dict.fromkeys(copier.differing_keys([k for k in changed if k not in reasons]), STILL_DIFFERS)
                 result.updated += len(changed) - len(reasons)
                 for key, why in reasons.items():
                     self._reject(shard.database, key, why)

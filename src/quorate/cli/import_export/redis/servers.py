@@ -44,7 +44,8 @@ class KeyRefused(CallerError):
 
 @dataclass(eq=False, repr=False)
 class Server:
-    """A RESP server with two connections, so that `call` can fetch more of a key while `each` is receiving other keys.
+    """A RESP server with two connections, so that `call` can fetch more of a key while `pipeline_commands` is receiving
+    other keys.
 
     With a `run_id`, it refuses to reconnect to a restarted server: its cursors would skip keys, and if it has lost its
     data, the import would delete the only copy. `advice` is shown if the server closes a connection without a reply.
@@ -59,15 +60,15 @@ class Server:
     _open: dict[str, tuple[socket.socket, hiredis.Reader]] = field(default_factory=dict)
 
     def call(self, *words: bytes) -> Any:
-        """Send one command, and return its reply. An error reply is raised, as in `checked`."""
-        return self.checked(self.ask(*words))
+        """Send one command, and return its reply. An error reply is raised, as in `raise_if_error`."""
+        return self.raise_if_error(self.ask(*words))
 
     def ask(self, *words: bytes) -> Any:
         """Send one command, and return its reply, even if that is an error."""
         (reply,) = self._exchange("single", encode(words), 1)
         return reply
 
-    def each(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
+    def pipeline_commands(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
         """Pipeline `commands`, and yield their replies, including errors. After an exception, call `close` to drop the
         rest."""
         window, count = bytearray(), 0
@@ -80,23 +81,23 @@ class Server:
         if count:
             yield from self._exchange("pipeline", window, count)
 
-    def each_within(self, requests: Iterable[tuple[Command, int]], reply_bytes_max: int) -> Iterator[Any]:
+    def pipeline_within(self, requests: Iterable[tuple[Command, int]], reply_bytes_max: int) -> Iterator[Any]:
         """Pipeline pairs of a command and its expected reply size, with at most `reply_bytes_max` or one reply in
         flight."""
         commands, total_bytes = list[Command](), 0
         for command, reply_bytes in requests:
             if total_bytes + reply_bytes > reply_bytes_max:
-                yield from self.each(commands)
+                yield from self.pipeline_commands(commands)
                 commands, total_bytes = [], 0
             commands.append(command)
             total_bytes += reply_bytes
-        yield from self.each(commands)
+        yield from self.pipeline_commands(commands)
 
     def info(self) -> Info:
         lines = self.call(b"INFO").decode(errors="replace").splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
-    def checked(self, reply: Any) -> Any:
+    def raise_if_error(self, reply: Any) -> Any:
         """Return `reply` unless it is an error. Raises `KeyRefused`, `Unavailable` if a retry may help, or a fatal
         error."""
         if isinstance(reply, hiredis.ReplyError):
@@ -156,14 +157,14 @@ class Server:
         for command in self.greeting:
             (reply,) = self._exchange(role, encode(command), 1)
             try:
-                self.checked(reply)
+                self.raise_if_error(reply)
             except KeyRefused as error:
                 # Cut off the arguments that Redis echoes for an unknown command, because they are the password here.
                 cause = str(error).partition(", with args")[0]
                 raise CallerError(f"{self.name} refuses {command[0].decode()}: {cause}") from None
         if self.run_id:
             (info,) = self._exchange(role, encode((b"INFO", b"server")), 1)
-            if self.run_id.encode() not in self.checked(info):
+            if self.run_id.encode() not in self.raise_if_error(info):
                 raise CallerError(f"{self.name} has restarted or failed over during the import. {RESTARTED}")
 
 
@@ -201,13 +202,13 @@ class Pace:
 
 def pages(server: Server, reply: Any, request: Request, pace: Pace) -> Iterator[list[Any]]:
     """Yield the pages of a list or stream, beginning with `reply`, the first page. Raises the errors of
-    `Server.checked`."""
+    `Server.raise_if_error`."""
     done, last = 0, None
     while True:
         if pace.count > 1 and isinstance(reply, Exception) and code_of(reply) is ReplyCode.READ_TOO_LARGE:
             pace.count = 1
         else:
-            yield server.checked(reply)
+            yield server.raise_if_error(reply)
             if len(reply) < pace.count:
                 return
             done, last = done + len(reply), reply[-1]

@@ -12,7 +12,7 @@ from typing import Any
 from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
 
 _ID_MAX = (1 << 128) - 1
-_STAND_IN = (b"", b"")
+_PLACEHOLDER_FIELD = (b"", b"")
 
 
 def first_page(key: bytes, count: int) -> Command:
@@ -31,7 +31,7 @@ def commands(server: Server, key: bytes, page: Any, pace: Pace) -> Iterator[Comm
     deleted, is_empty = [], True
     for number, rows in groupby(heapq.merge(entries, *pending, key=itemgetter(0)), itemgetter(0)):
         fields, is_empty = next(rows)[1], False
-        yield b"XADD", key, _text(number), *(fields or _STAND_IN)
+        yield b"XADD", key, _text(number), *(fields or _PLACEHOLDER_FIELD)
         if fields is None:
             deleted.append(number)
     if is_empty:
@@ -48,7 +48,7 @@ def commands(server: Server, key: bytes, page: Any, pace: Pace) -> Iterator[Comm
     yield b"XSETID", key, head[b"last-generated-id"], *counts
 
 
-def compared(command: Command) -> Command:
+def comparable_form(command: Command) -> Command:
     """Return `command` without the times and statistics that two servers report differently, for the comparison."""
     return command[: {b"XCLAIM": 8, b"XGROUP": 5, b"XSETID": 3}.get(command[0])]
 

@@ -16,8 +16,8 @@ from quorate.data.tables.values import (
     SETS,
     TYPES,
     Value,
+    canonical_value,
     check_name,
-    checked,
     comparable,
     item_size,
     kind_of,
@@ -60,14 +60,14 @@ class Bindings:
         _check_placeholders("ExpressionAttributeValues", ":", values)
         self._names = names or {}
         self._values: dict[str, Value] = {}
-        self._used: dict[str, None] = {}
+        self._used_placeholders: dict[str, None] = {}
         for key, name in self._names.items():
             if not name:
                 raise invalid(f"ExpressionAttributeNames contains invalid value: Empty attribute name for key {key}")
             check_name(name)
         for key, value in (values or {}).items():
             try:
-                self._values[key] = checked(value)
+                self._values[key] = canonical_value(value)
             except TableError as error:
                 if error.kind == "ValidationException":
                     error.formerly(
@@ -79,17 +79,19 @@ class Bindings:
             raise invalid("Combined size of ExpressionAttributeNames and ExpressionAttributeValues exceeds max size")
 
     def condition(self, parameter: str, text: str) -> Node:
-        return _named(parameter, lambda: self._condition(syntax.parse_condition(text)))
+        return _bind_parameter(parameter, lambda: self._condition(syntax.parse_condition(text)))
 
     def projection(self, text: str) -> list[Path]:
-        return _named("ProjectionExpression", lambda: _apart(list(map(self._path, syntax.parse_projection(text)))))
+        return _bind_parameter(
+            "ProjectionExpression", lambda: _check_no_overlap(list(map(self._path, syntax.parse_projection(text))))
+        )
 
     def update(self, text: str) -> list[Action]:
-        return _named("UpdateExpression", lambda: self._update(syntax.parse_update(text)))
+        return _bind_parameter("UpdateExpression", lambda: self._update(syntax.parse_update(text)))
 
     def check_all_used(self) -> None:
         for parameter, given in (("Names", self._names), ("Values", self._values)):
-            if unused := [key for key in given if key not in self._used]:
+            if unused := [key for key in given if key not in self._used_placeholders]:
                 keys = ", ".join(unused)[:1024]
                 raise invalid(
                     f"Value provided in ExpressionAttribute{parameter} unused in expressions: keys: {{{keys}}}"
@@ -100,7 +102,7 @@ class Bindings:
         if node.name in syntax.LOGICAL:
             return Call(node.name, tuple(map(self._condition, node.operands)))
         if node.name == "size":
-            raise _misused(node.name)
+            raise _misuse_error(node.name)
         return self._call(node, _CONDITION_FUNCTIONS)
 
     def _update(self, actions: Sequence[Action]) -> list[Action]:
@@ -113,7 +115,7 @@ class Bindings:
                     found = f"operator: {verb}, operand type: {_TYPE_NAMES.get(kind, kind)}"
                     raise BadExpression(f"{_WRONG_TYPE}{found}, typeSet: ALLOWED_FOR_{verb}_OPERAND")
             bound.append(action)
-        _apart([action.path for action in bound])
+        _check_no_overlap([action.path for action in bound])
         return bound
 
     def _operand(self, node: Node, functions: Mapping[str, int]) -> Node:
@@ -121,14 +123,14 @@ class Bindings:
             return self._path(node)
         if isinstance(node, Call):
             if node.name in _PREDICATES and node.name in functions:
-                raise _misused(node.name)
+                raise _misuse_error(node.name)
             return self._call(node, functions)
         if isinstance(node, Constant):
             return node
         if node.name not in self._values:
             undefined = "An expression attribute value used in expression is not defined"
             raise BadExpression(f"{undefined}; attribute value: {node.name}")
-        self._used[node.name] = None
+        self._used_placeholders[node.name] = None
         return Constant(self._values[node.name])
 
     def _call(self, node: Call, functions: Mapping[str, int]) -> Call:
@@ -164,7 +166,7 @@ class Bindings:
         if name not in self._names:
             undefined = "An expression attribute name used in the document path is not defined"
             raise BadExpression(f"{undefined}; attribute name: {name}")
-        self._used[name] = None
+        self._used_placeholders[name] = None
         return self._names[name]
 
 
@@ -184,7 +186,7 @@ class Literals(Bindings):
         return name
 
 
-def _named(parameter: str, bind: Callable[[], T]) -> T:
+def _bind_parameter(parameter: str, bind: Callable[[], T]) -> T:
     try:
         return bind()
     except BadExpression as error:
@@ -202,7 +204,7 @@ def _check_placeholders(parameter: str, sigil: str, given: Mapping[str, Any] | N
             raise invalid(f'{parameter} contains invalid key: Syntax error; key: "{key}"')
 
 
-def _misused(function: str) -> BadExpression:
+def _misuse_error(function: str) -> BadExpression:
     return BadExpression(f"The function is not allowed to be used this way in an expression; function: {function}")
 
 
@@ -242,7 +244,7 @@ def _bad_bounds(rule: str, *bounds: Value) -> BadExpression:
     )
 
 
-def _apart(paths: list[Path]) -> list[Path]:
+def _check_no_overlap(paths: list[Path]) -> list[Path]:
     """Refuse paths of which one contains another, or which treat one value as both a map and a list."""
     through: dict[tuple[str | int, ...], Path] = {}
     """Each prefix of a path → the first path that has this prefix."""
@@ -253,13 +255,13 @@ def _apart(paths: list[Path]) -> list[Path]:
             if other is path:
                 continue
             if length in (len(parts), len(other.parts)):
-                raise _clash("overlap", other, path)
+                raise _overlap_error("overlap", other, path)
             if type(parts[length]) is not type(other.parts[length]):
-                raise _clash("conflict", other, path)
+                raise _overlap_error("conflict", other, path)
     return paths
 
 
-def _clash(verb: str, one: Path, other: Path) -> BadExpression:
+def _overlap_error(verb: str, one: Path, other: Path) -> BadExpression:
     advice = f"Two document paths {verb} with each other; must remove or rewrite one of these paths"
     return BadExpression(f"{advice}; path one: {_shown_path(one)}, path two: {_shown_path(other)}")
 

@@ -15,7 +15,7 @@ from quorate.data.tables.errors import invalid
 from quorate.data.tables.expressions.binding import Literals
 from quorate.data.tables.expressions.evaluation import flat_name
 from quorate.data.tables.expressions.syntax import COMPARATORS, Action, BadExpression, Call, Constant, Node, Path
-from quorate.data.tables.values import SCALARS, SETS, Value, check_name, checked, kind_of, value_size
+from quorate.data.tables.values import SCALARS, SETS, Value, canonical_value, check_name, kind_of, value_size
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ class Statement(NamedTuple):
 
 def parse_statement(text: str, parameters: Sequence[Any]) -> Statement:
     """Parse a statement, with `parameters` in place of its question marks. Raises `TableError`."""
-    values = [checked(parameter) for parameter in parameters]
+    values = [canonical_value(parameter) for parameter in parameters]
     if sum(map(value_size, values)) > limits.SUBSTITUTED_BYTES_MAX:
         raise invalid(f"The parameters of a statement have at most {limits.SUBSTITUTED_BYTES_MAX} bytes")
     try:
@@ -84,7 +84,7 @@ class _Parser:
         self._tokens = [_Token(match.lastgroup or "", match[0], match.start()) for match in matches]
         self._tokens += [_Token("end", "", len(text))] * 2
         self._parameters = iter(parameters)
-        self._at = self._depth = self._operators = 0
+        self._position = self._depth = self._operators = 0
         if [token.text for token in self._tokens].count("?") != len(parameters):
             raise invalid("Number of parameters in request and statement don't match.")
 
@@ -104,33 +104,35 @@ class _Parser:
             self._expect(")")
         else:
             statement = self._change(verb)
-        self._take(";")
-        if self._tokens[self._at].kind != "end":
+        self._accept(";")
+        if self._tokens[self._position].kind != "end":
             raise self._error("the end of the statement")
         return statement
 
     def _select(self) -> Statement:
-        projection = [] if self._take("*") else self._several(self._path)
+        projection = [] if self._accept("*") else self._parse_list_of(self._path)
         if len(set(map(flat_name, projection))) < len(set(projection)):
             raise BadExpression("Two selected paths end in the same name. Select their parents instead")
         self._expect("FROM")
-        table, index = self._name(), self._name() if self._take(".") else None
-        where = self._condition() if self._take("WHERE") else None
-        order = self._several(self._ordering) if self._take("ORDER") and self._expect("BY") else []
+        table, index = self._name(), self._name() if self._accept(".") else None
+        where = self._condition() if self._accept("WHERE") else None
+        order = self._parse_list_of(self._parse_order_by) if self._accept("ORDER") and self._expect("BY") else []
         return Statement("SELECT", table, index, where, _without_overlaps(projection), order)
 
-    def _ordering(self) -> tuple[str, bool]:
-        return self._name(), self._take("ASC", "DESC") == "DESC"
+    def _parse_order_by(self) -> tuple[str, bool]:
+        return self._name(), self._accept("ASC", "DESC") == "DESC"
 
     def _change(self, verb: str) -> Statement:
         """Parse the rest of an `UPDATE` or a `DELETE`."""
         if verb == "DELETE":
             self._expect("FROM")
         table, actions = self._name(), list[Action]()
-        while verb == "UPDATE" and (clause := (self._take if actions else self._expect)("SET", "REMOVE")):
-            actions += self._several(self._assignment if clause == "SET" else lambda: Action("REMOVE", self._path()))
-        where, returning = self._condition() if self._take("WHERE") else None, "NONE"
-        if self._take("RETURNING"):
+        while verb == "UPDATE" and (clause := (self._accept if actions else self._expect)("SET", "REMOVE")):
+            actions += self._parse_list_of(
+                self._assignment if clause == "SET" else lambda: Action("REMOVE", self._path())
+            )
+        where, returning = self._condition() if self._accept("WHERE") else None, "NONE"
+        if self._accept("RETURNING"):
             scope, age = self._expect("ALL", "MODIFIED"), self._expect("OLD", "NEW")
             self._expect("*")
             returning = f"{'ALL' if scope == 'ALL' else 'UPDATED'}_{age}"
@@ -152,28 +154,28 @@ class _Parser:
 
     def _sum(self) -> Node:
         left = self._term()
-        operator = self._take("+", "-")
+        operator = self._accept("+", "-")
         return self._call(operator, left, self._term()) if operator else left
 
     def _term(self) -> Node:
-        if not self._take("("):
+        if not self._accept("("):
             return self._operand()
-        inner = self._nested(self._sum)
+        inner = self._parse_nested(self._sum)
         self._expect(")")
         return inner
 
     def _condition(self) -> Node:
-        return self._joined("OR", lambda: self._joined("AND", self._factor))
+        return self._parse_joined("OR", lambda: self._parse_joined("AND", self._factor))
 
-    def _joined(self, operator: str, parse: Callable[[], Node]) -> Node:
-        operands = self._several(parse, operator)
+    def _parse_joined(self, operator: str, parse: Callable[[], Node]) -> Node:
+        operands = self._parse_list_of(parse, operator)
         return operands[0] if len(operands) == 1 else self._call(operator, *operands)
 
     def _factor(self) -> Node:
-        if self._take("NOT"):
-            return self._call("NOT", self._nested(self._factor))
-        if self._take("("):
-            inner = self._nested(self._condition)
+        if self._accept("NOT"):
+            return self._call("NOT", self._parse_nested(self._factor))
+        if self._accept("("):
+            inner = self._parse_nested(self._condition)
             self._expect(")")
             return inner
         left = self._operand()
@@ -181,7 +183,7 @@ class _Parser:
 
     def _comparison(self, left: Node) -> Node:
         operator = self._expect(*COMPARATORS, "!=", "BETWEEN", "IN", "IS", "NOT")
-        is_negated = operator == "NOT" or (operator == "IS" and self._take("NOT"))
+        is_negated = operator == "NOT" or (operator == "IS" and self._accept("NOT"))
         if operator == "NOT":
             operator = self._expect("BETWEEN", "IN")
         if operator == "IS" and (kind := self._expect("MISSING", *_TYPES)) == "MISSING":
@@ -201,61 +203,61 @@ class _Parser:
     def _choices(self) -> list[Node]:
         """Parse the operands after `IN`."""
         closing = "]" if self._expect("[", "(") == "[" else ")"
-        choices = self._several(self._operand)
+        choices = self._parse_list_of(self._operand)
         self._expect(closing)
         return choices
 
     def _operand(self) -> Node:
-        token = self._tokens[self._at]
+        token = self._tokens[self._position]
         if not self._is_at_name():
             return Constant(self._literal())
-        if token.kind != "word" or self._tokens[self._at + 1].text != "(":
+        if token.kind != "word" or self._tokens[self._position + 1].text != "(":
             return self._path()
         if token.text.lower() not in (*_PREDICATES, *_SET_VERBS, "size", "list_append", "if_not_exists"):
             raise BadExpression(f"Invalid function name; function: {token.text[:256]}")
-        self._at += 2
-        operands = self._nested(lambda: self._several(self._operand))
+        self._position += 2
+        operands = self._parse_nested(lambda: self._parse_list_of(self._operand))
         self._expect(")")
         return self._call(token.text.lower(), *operands)
 
     def _path(self) -> Path:
         parts: list[str | int] = [self._name()]
-        while separator := self._take(".", "["):
+        while separator := self._accept(".", "["):
             parts.append(self._name() if separator == "." else self._subscript())
         if len(parts) > limits.NESTING_MAX:
             raise BadExpression(f"The document path has too many nesting levels; nesting levels: {len(parts)}")
         return Path(tuple(parts))
 
     def _subscript(self) -> str | int:
-        kind, text, _ = self._tokens[self._at]
+        kind, text, _ = self._tokens[self._position]
         if kind != "string" and not (kind == "number" and text.isdigit() and len(text) <= _INDEX_DIGITS_MAX):
             raise self._error("an index in a list, or a name in single quotes")
-        self._at += 1
+        self._position += 1
         self._expect("]")
         return _attribute_name(text) if kind == "string" else int(text)
 
     def _is_at_name(self) -> bool:
-        kind, text, _ = self._tokens[self._at]
+        kind, text, _ = self._tokens[self._position]
         return kind == "quoted" or (kind == "word" and text.upper() not in _KEYWORDS)
 
     def _name(self) -> str:
         if not self._is_at_name():
             raise self._error("a name, which needs double quotes if it is a keyword or has special characters")
-        kind, text, _ = self._tokens[self._at]
-        self._at += 1
+        kind, text, _ = self._tokens[self._position]
+        self._position += 1
         return _attribute_name(text) if kind == "quoted" else text
 
     def _literal(self) -> Value:
-        if opening := self._take("[", "{", "<<"):
-            return self._nested({"[": self._list, "{": self._tuple, "<<": self._bag}[opening])
-        if word := self._take("?", *_WORD_VALUES):
+        if opening := self._accept("[", "{", "<<"):
+            return self._parse_nested({"[": self._list, "{": self._tuple, "<<": self._bag}[opening])
+        if word := self._accept("?", *_WORD_VALUES):
             return next(self._parameters) if word == "?" else _WORD_VALUES[word]
-        sign = self._take("-", "+")
-        kind, text, _ = self._tokens[self._at]
+        sign = self._accept("-", "+")
+        kind, text, _ = self._tokens[self._position]
         if kind != "number" and (sign or kind != "string"):
             raise self._error("a value")
-        self._at += 1
-        return checked({"N": sign + text} if kind == "number" else {"S": _unquoted(text)})
+        self._position += 1
+        return canonical_value({"N": sign + text} if kind == "number" else {"S": _unquote(text)})
 
     def _list(self) -> Value:
         return {"L": self._elements(self._literal, "]")}
@@ -281,20 +283,20 @@ class _Parser:
             raise BadExpression(
                 "A set needs at least one member, and holds only strings, only numbers or only binaries"
             )
-        return checked({f"{kind}S": [member[kind] for member in members]})
+        return canonical_value({f"{kind}S": [member[kind] for member in members]})
 
     def _elements(self, parse: Callable[[], T], closing: str) -> list[T]:
-        elements = [] if self._tokens[self._at].text == closing else self._several(parse)
+        elements = [] if self._tokens[self._position].text == closing else self._parse_list_of(parse)
         self._expect(closing)
         return elements
 
-    def _several(self, parse: Callable[[], T], separator: str = ",") -> list[T]:
+    def _parse_list_of(self, parse: Callable[[], T], separator: str = ",") -> list[T]:
         found = [parse()]
-        while self._take(separator):
+        while self._accept(separator):
             found.append(parse())
         return found
 
-    def _nested(self, parse: Callable[[], T]) -> T:
+    def _parse_nested(self, parse: Callable[[], T]) -> T:
         self._depth += 1
         if self._depth > _NESTING_MAX:
             raise BadExpression(f"The statement has more than {_NESTING_MAX} nesting levels")
@@ -308,21 +310,21 @@ class _Parser:
             raise BadExpression(f"The statement has more than {limits.OPERATORS_MAX} operators and functions")
         return Call(name, operands)
 
-    def _take(self, *wanted: str) -> str:
+    def _accept(self, *wanted: str) -> str:
         """Consume and return the next token if it is one of these keywords or symbols. Otherwise return ""."""
-        text = self._tokens[self._at].text
+        text = self._tokens[self._position].text
         if text.upper() not in wanted:
             return ""
-        self._at += 1
+        self._position += 1
         return text.upper()
 
     def _expect(self, *wanted: str) -> str:
-        if taken := self._take(*wanted):
+        if taken := self._accept(*wanted):
             return taken
         raise self._error(" or ".join(wanted))
 
     def _error(self, expected: str) -> BadExpression:
-        _, text, offset = self._tokens[self._at]
+        _, text, offset = self._tokens[self._position]
         found = f"{text[:64]} at character {offset + 1}" if text else "the end of the statement"
         return BadExpression(f"Expected {expected}, but found {found}")
 
@@ -335,10 +337,10 @@ def _without_overlaps(paths: list[Path]) -> list[Path]:
     return list(map(Path, distinct))
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     return text[1:-1].replace(text[0] * 2, text[0])
 
 
 def _attribute_name(quoted: str) -> str:
-    check_name(name := _unquoted(quoted))
+    check_name(name := _unquote(quoted))
     return name

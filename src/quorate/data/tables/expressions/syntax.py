@@ -62,8 +62,8 @@ LOGICAL: Final = ("AND", "OR", "NOT")
 OPERATORS: Final = (*COMPARATORS, *LOGICAL, "BETWEEN", "IN")
 _VERBS: Final = ("SET", "REMOVE", "ADD", "DELETE")
 _KEYWORDS: Final = (*LOGICAL, "BETWEEN", "IN", "SET", "ADD", "DELETE")
-_BINDING: Final = {"OR": 1, "AND": 2, **dict.fromkeys((*COMPARATORS, "BETWEEN", "IN"), 4)}
-_NOT_BINDING: Final = 3
+_PRECEDENCE: Final = {"OR": 1, "AND": 2, **dict.fromkeys((*COMPARATORS, "BETWEEN", "IN"), 4)}
+_NOT_PRECEDENCE: Final = 3
 _TOKEN: Final = re.compile(r"[#:][A-Za-z0-9_]+|[A-Za-z][A-Za-z0-9_]*|0|[1-9][0-9]*|<>|<=|>=|[^ \t\r\n]")
 _END: Final = "<EOF>"
 _INDEX_MAX: Final = 2**31 - 1
@@ -73,13 +73,13 @@ _CACHED: Final = 256
 @lru_cache(_CACHED)
 def parse_condition(text: str) -> Node:
     parser = _Parser(text)
-    return parser.whole(parser.condition(0))
+    return parser.expect_end(parser.condition(0))
 
 
 @lru_cache(_CACHED)
 def parse_projection(text: str) -> tuple[Path, ...]:
     parser = _Parser(text)
-    return parser.whole(parser.several(parser.path))
+    return parser.expect_end(parser.several(parser.path))
 
 
 @lru_cache(_CACHED)
@@ -112,35 +112,35 @@ class _Parser:
         self._text = text
         self._matches = list(_TOKEN.finditer(text))
         self._tokens = [*[match[0] for match in self._matches], _END]
-        self._at = 0
-        self._enclosed: Node | None = None
+        self._position = 0
+        self._last_parenthesised: Node | None = None
         """The tree inside the last closed parentheses. It is kept to detect redundant ones."""
         _check_bounds(self._tokens)
 
-    def whole(self, parsed: T) -> T:
+    def expect_end(self, parsed: T) -> T:
         self._expect(_END)
         return parsed
 
     def several(self, parse: Callable[[], T]) -> tuple[T, ...]:
         found = [parse()]
-        while self._take(","):
+        while self._accept(","):
             found.append(parse())
         return tuple(found)
 
     def condition(self, binding: int, may_be_operand: bool = False) -> Node:
         """Parse a condition, up to the first operator whose precedence is not above `binding`."""
-        if self._take("NOT"):
-            left: Node = Call("NOT", (self.condition(_NOT_BINDING),))
-        elif self._take("("):
+        if self._accept("NOT"):
+            left: Node = Call("NOT", (self.condition(_NOT_PRECEDENCE),))
+        elif self._accept("("):
             left = self._close(self.condition(0, may_be_operand=True))
         else:
             left = self._operand()
-        while _BINDING.get(operator := self._tokens[self._at].upper(), 0) > binding:
+        while _PRECEDENCE.get(operator := self._tokens[self._position].upper(), 0) > binding:
             is_condition = isinstance(left, Call) and left.name in OPERATORS
             if not isinstance(left, Call) if operator in LOGICAL else is_condition:
                 raise self._error()
-            self._at += 1
-            right = (self.condition(_BINDING[operator]),) if operator in LOGICAL else self._compared_with(operator)
+            self._position += 1
+            right = (self.condition(_PRECEDENCE[operator]),) if operator in LOGICAL else self._compared_with(operator)
             left = Call(operator, (left, *right))
         if not (may_be_operand or isinstance(left, Call)):
             raise self._error()
@@ -157,11 +157,11 @@ class _Parser:
 
     def update(self) -> tuple[Action, ...]:
         sections: dict[str, tuple[Action, ...]] = {}
-        while not sections or self._tokens[self._at] != _END:
-            verb = self._tokens[self._at].upper()
+        while not sections or self._tokens[self._position] != _END:
+            verb = self._tokens[self._position].upper()
             if verb not in _VERBS:
                 raise self._error()
-            self._at += 1
+            self._position += 1
             actions = self.several(lambda: self._action(verb))  # noqa: B023
             if verb in sections:
                 raise BadExpression(f'The "{verb}" section can only be used once in an update expression;')
@@ -178,21 +178,21 @@ class _Parser:
         return Action(verb, path, self._sum())
 
     def _sum(self) -> Node:
-        left = self._close(self._sum()) if self._take("(") else self._operand()
-        operator = self._tokens[self._at]
+        left = self._close(self._sum()) if self._accept("(") else self._operand()
+        operator = self._tokens[self._position]
         if operator not in ("+", "-") or (isinstance(left, Call) and left.name in ("+", "-")):
             return left
-        self._at += 1
+        self._position += 1
         return Call(operator, (left, self._operand()))
 
     def _operand(self) -> Node:
-        token = self._tokens[self._at]
-        if self._take("("):
+        token = self._tokens[self._position]
+        if self._accept("("):
             return self._close(self._operand())
         if token[0] == ":":
             return self._placeholder()
-        if _is_word(token) and self._tokens[self._at + 1] == "(":
-            self._at += 1
+        if _is_word(token) and self._tokens[self._position + 1] == "(":
+            self._position += 1
             return Call(token, self._arguments())
         return self.path()
 
@@ -204,24 +204,24 @@ class _Parser:
 
     def _close(self, inner: Node) -> Node:
         self._expect(")")
-        if inner is self._enclosed:
+        if inner is self._last_parenthesised:
             raise BadExpression("The expression has redundant parentheses;")
-        self._enclosed = inner
+        self._last_parenthesised = inner
         return inner
 
     def _placeholder(self) -> Placeholder:
-        token = self._tokens[self._at]
+        token = self._tokens[self._position]
         if token[0] != ":" or len(token) == 1:
             raise self._error()
-        self._at += 1
+        self._position += 1
         return Placeholder(token)
 
     def path(self) -> Path:
         parts: list[str | int] = [self._name()]
         while True:
-            if self._take("."):
+            if self._accept("."):
                 parts.append(self._name())
-            elif self._take("["):
+            elif self._accept("["):
                 parts.append(self._index())
                 self._expect("]")
             elif len(parts) > limits.NESTING_MAX:
@@ -230,31 +230,31 @@ class _Parser:
                 return Path(tuple(parts))
 
     def _name(self) -> str:
-        token = self._tokens[self._at]
+        token = self._tokens[self._position]
         if not _is_word(token) and (token[0] != "#" or len(token) == 1):
             raise self._error()
-        self._at += 1
+        self._position += 1
         return token
 
     def _index(self) -> int:
-        token = self._tokens[self._at]
+        token = self._tokens[self._position]
         if not (token.isascii() and token.isdigit()):
             raise self._error()
         if len(token) > len(str(_INDEX_MAX)) or int(token) > _INDEX_MAX:
             raise BadExpression(f"List index is not within the allowable range; index: [{token}]")
-        self._at += 1
+        self._position += 1
         return int(token)
 
-    def _take(self, token: str) -> bool:
-        found = self._tokens[self._at].upper() == token
-        self._at += found
+    def _accept(self, token: str) -> bool:
+        found = self._tokens[self._position].upper() == token
+        self._position += found
         return found
 
     def _expect(self, token: str) -> None:
-        if not self._take(token):
+        if not self._accept(token):
             raise self._error()
 
     def _error(self) -> BadExpression:
-        around = self._matches[max(0, self._at - 1) : self._at + 2]
+        around = self._matches[max(0, self._position - 1) : self._position + 2]
         near = self._text[around[0].start() : around[-1].end()] if around else ""
-        return BadExpression(f'Syntax error; token: "{self._tokens[self._at]}", near: "{near}"')
+        return BadExpression(f'Syntax error; token: "{self._tokens[self._position]}", near: "{near}"')

@@ -24,7 +24,7 @@ class WrongOperandType(TableError):
         super().__init__("ValidationException", "An operand in the update expression has an incorrect data type")
 
 
-def updated(item: Item, actions: Sequence[Action]) -> Item:
+def apply_actions(item: Item, actions: Sequence[Action]) -> Item:
     """A copy of the item with the actions applied. Raises `TableError`."""
     assigned: list[tuple[tuple[Any, ...], Value]] = []
     removed: list[tuple[Any, ...]] = []

@@ -2,7 +2,7 @@
 
 Most properties apply from the next ring version. A change of n, r, w or placement needs a *plan*, a staged change that
 may copy data (`node.admin.plans`). The reply comes when all reachable members apply the change, or after
-`PATIENCE_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
+`PLAN_WAIT_MS` with the pending properties. Concurrent changes run in turn if there is time. Otherwise the second is
 refused.
 
 A change of `conflicts` needs every member, and normally a plan (`values.conversion_rules`). While another plan
@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.base.limits import SCAN_PARTITIONS_MAX
-from quorate.dynamo.gossip.answers import answers, numbered
+from quorate.dynamo.gossip.answers import answers, with_request_id
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.interface.partial_transactions import moves_any
@@ -33,8 +33,8 @@ from quorate.metadata.bucket_epochs import UNUSED
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import nodes_of_largest, regions_of
 from quorate.metadata.plans.succession import (
-    check_beside_conversion,
-    converting,
+    begin_conversion,
+    check_during_conversion,
     switch_begun,
     switch_ended,
     with_buckets,
@@ -53,12 +53,12 @@ from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.messages import Scan, ScannedPartition, ScanPosition
 from quorate.node.queries.listing.scanner import Scanner
 
-PATIENCE_MS: Final = 1_000.0
+PLAN_WAIT_MS: Final = 1_000.0
 """How long a request waits for plans before it replies: first for any plan that is already running, then for its
 own."""
 ROUND_TRIPS: Final = 8
 """The deadline grows by this many round trips to the farthest member, because a plan needs several rounds of votes."""
-CONVERSION_PATIENCE_MS: Final = 2_500.0
+CONVERSION_WAIT_MS: Final = 2_500.0
 """Extra waiting time for a change of `conflicts`, since applications rely on the new mode as soon as they get the
 reply. The total must stay below the clients' timeout of 5 s."""
 CONFIRMATION_MS_MIN: Final = 500.0
@@ -113,9 +113,9 @@ class BucketChanges(Component):
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         way_ms = self._peers.patience_ms(self._view.other_numbers)
-        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS + ROUND_TRIPS * way_ms
+        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + ROUND_TRIPS * way_ms
         if "conflicts" in changes:
-            ends_ms += CONVERSION_PATIENCE_MS
+            ends_ms += CONVERSION_WAIT_MS
         if bucket != DEFAULTS:
             check_bucket_name(bucket)
         # Refuse an invalid change first, even if no majority is reachable.
@@ -154,7 +154,7 @@ class BucketChanges(Component):
     async def _decide(
         self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
     ) -> Failure | None:
-        changed = partial(_following, bucket, changes, found)
+        changed = partial(_metadata_after, bucket, changes, found)
         refusal = self._decisions.refusal(changed)
         if refusal is None:
             return await self._decisions.decided(changed)
@@ -171,9 +171,9 @@ class BucketChanges(Component):
         if failure is not None or since is None:
             return failure or refusal
         failure = refusal
-        found = None if await self._lagging(bucket, 0) else await self._survey(bucket, changes)
+        found = None if await self._lagging_members(bucket, 0) else await self._survey(bucket, changes)
         if found is not None and found.empty and not found.absent:
-            failure = await self._decisions.decided(partial(_switched, bucket, changes, since))
+            failure = await self._decisions.decided(partial(_metadata_after_switch, bucket, changes, since))
         if self._view.metadata.switching.get(bucket) == since:
             await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
         return failure
@@ -184,7 +184,7 @@ class BucketChanges(Component):
         """Wait until the other members know of a decided change, and build the reply."""
         if not converts or not self._view.bucket(bucket).serialised:
             await known_everywhere(self._node, self._view.version)
-        elif lagging := await self._lagging(bucket, ends_ms):
+        elif lagging := await self._lagging_members(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
             return Failure(
                 "unknown", f"{text}. Do not use MULTI in it until `quorate status` shows no problem", lagging
@@ -196,7 +196,7 @@ class BucketChanges(Component):
             )
         return Admin(self.document(bucket))
 
-    async def _lagging(self, bucket: bytes, ends_ms: float) -> list[str]:
+    async def _lagging_members(self, bucket: bytes, ends_ms: float) -> list[str]:
         """Wait until every member uses this node's ring, and return the names of those that do not in time.
 
         A member that does not know of `conflicts=none` would run a MULTI without isolation.
@@ -218,16 +218,16 @@ class BucketChanges(Component):
         """Ask the members whether the bucket is empty. None if `changes` leave `conflicts` as it is."""
         if not self._is_conversion(bucket, changes):
             return None
-        ends_ms = self._ports.clock.monotonic_ms() + PATIENCE_MS
+        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS
         while True:
             version = self._view.version
             found = await survey(self._node, self._scanner, bucket)
             suffices = found.empty is not None or self._view.metadata.ring.transition is None
-            if (suffices and not self._needed(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
+            if (suffices and not self._blocking_members(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
             await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else ASK_INTERVAL_MS)
 
-    def _needed(self, bucket: bytes, found: Survey) -> list[int]:
+    def _blocking_members(self, bucket: bytes, found: Survey) -> list[int]:
         """The unreachable members that block a change of `conflicts`. None do if the bucket is empty and is becoming a
         DynamoDB table."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
@@ -235,7 +235,7 @@ class BucketChanges(Component):
 
     def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
         """The failure to report if absent members prevent a change of `conflicts`."""
-        if not self._is_conversion(bucket, changes) or not self._needed(bucket, found):
+        if not self._is_conversion(bucket, changes) or not self._blocking_members(bucket, found):
             return None
         # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
         names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
@@ -246,7 +246,7 @@ class BucketChanges(Component):
         """The reply that shows a bucket's properties, and those that a running plan will give it."""
         view = self._view
         after = view.metadata.buckets.properties(bucket)
-        return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.becoming(after)}
+        return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.with_pending_change(after)}
 
     def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
         return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
@@ -282,7 +282,9 @@ async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
             await pause(node.ports, 0)
     except StorageError:
         return Survey(absent, None)
-    found = await together(answers(peers, list(reports), partial(numbered, scan), SURVEY_TIMEOUT_MS) for scan in scans)
+    found = await together(
+        answers(peers, list(reports), partial(with_request_id, scan), SURVEY_TIMEOUT_MS) for scan in scans
+    )
     answered = [
         _lists_nothing(scan, reply.partitions)
         for scan, replies in zip(scans, found, strict=True)
@@ -298,7 +300,7 @@ def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:
     return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)
 
 
-def changing(metadata: ClusterMetadata) -> list[dict[str, Any]]:
+def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
     """The before and after settings of the buckets that the running plan changes, starting with the defaults."""
     quorums, former = metadata.quorums(), metadata.former
     followed, regions = quorums[DEFAULTS], regions_of(metadata.ring)
@@ -331,12 +333,12 @@ def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, 
     return found
 
 
-def _following(
+def _metadata_after(
     bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
 ) -> ClusterMetadata:
     """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
     table = _table(present, bucket, changes)
-    check_beside_conversion(present, table)
+    check_during_conversion(present, table)
     if not _converts(present, table, bucket):
         return with_buckets(present, table)
     if found is None:
@@ -346,17 +348,19 @@ def _following(
         merges = not (present.buckets.properties(bucket).serialised or table.properties(bucket).serialised)
         if merges or _is_new_table(present, bucket):
             return with_buckets(present, table)
-    return converting(present, table, bucket)
+    return begin_conversion(present, table, bucket)
 
 
 def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
     """The metadata after `changes` to an empty bucket, which needs no plan. Raises `CallerError`."""
     table = _table(present, bucket, changes)
-    check_beside_conversion(present, table)
+    check_during_conversion(present, table)
     return with_buckets(present, table)
 
 
-def _switched(bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata) -> ClusterMetadata:
+def _metadata_after_switch(
+    bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata
+) -> ClusterMetadata:
     """The metadata that applies `changes` and ends the switch which ring version `since` began."""
     return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
 

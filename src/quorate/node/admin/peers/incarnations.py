@@ -2,7 +2,8 @@
 
 Each start of a store begins an *incarnation*. Its number comes from the counter behind the actor ids in the store's
 version vectors (`dynamo.versions.epochs`). So the number only grows, and two copies of a store never share one. When
-two members connect, each sends a `Greeting` with the incarnations of other members that it has met. `judge` concludes:
+two members connect, each sends a `Greeting` with the incarnations of other members that it has met. `check_greeting`
+concludes:
 
 - If the peer remembers an incarnation of this store that the store does not, or remembers one as lasting longer, the
   store was restored from a backup.
@@ -83,7 +84,7 @@ class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
     disk."""
 
 
-class Own(msgspec.Struct, frozen=True, gc=False):
+class OwnHistory(msgspec.Struct, frozen=True, gc=False):
     """What this node knows when it judges a peer's greeting."""
 
     number: int
@@ -99,9 +100,9 @@ class Own(msgspec.Struct, frozen=True, gc=False):
 
 
 class Verdict(IntEnum):
-    """The conclusion that `judge` draws from a peer's greeting."""
+    """The conclusion that `check_greeting` draws from a peer's greeting."""
 
-    FINE = 0
+    CONSISTENT = 0
     """The peer's memory of this store matches the store's own history."""
     VISITED = 1
     """The peer has been connected to a copy of this store, and this store is the original."""
@@ -136,7 +137,7 @@ def decode_greeting(encoded: bytes) -> Greeting:
     return replace(greeting, met=[incarnation for incarnation in greeting.met if incarnation <= EPOCH_GIVEN_MAX])
 
 
-def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:
+def check_greeting(own: OwnHistory, peer: int, incarnation: int, greeting: Greeting, sent: int) -> Verdict:
     """Return what the greeting of `peer` reveals about restored or copied stores.
 
     `incarnation` is the peer's current one. `sent` is the number of frames that this process has sent to the peer.
@@ -150,13 +151,13 @@ def judge(own: Own, peer: int, incarnation: int, greeting: Greeting, sent: int) 
         return Verdict.ALIEN
     forgotten = [met for met in greeting.met if met > own.incarnations[0] and met not in own.incarnations]
     if not forgotten:
-        return Verdict.SET_BACK if _outlasted(own, greeting) else Verdict.FINE
+        return Verdict.SET_BACK if _peer_remembers_longer(own, greeting) else Verdict.CONSISTENT
     if forgotten[0] < present:
         return Verdict.SET_BACK
     return Verdict.VISITED if own.connected else Verdict.RESUMED
 
 
-def _outlasted(own: Own, greeting: Greeting) -> bool:
+def _peer_remembers_longer(own: OwnHistory, greeting: Greeting) -> bool:
     """True if the peer remembers this store's previous incarnation as lasting longer than the store itself recorded.
 
     The store is then a copy that was taken during that incarnation.
@@ -167,7 +168,7 @@ def _outlasted(own: Own, greeting: Greeting) -> bool:
     return greeting.lasted_ms > own.former_age_ms + slack_ms
 
 
-def _is_alien(own: Own, peer: int, incarnation: int, greeting: Greeting) -> bool:
+def _is_alien(own: OwnHistory, peer: int, incarnation: int, greeting: Greeting) -> bool:
     """True if the peer was in contact with one copy of some member's store while this node was in contact with another.
 
     Two stores that began on different disks do not count as copies. That happens when an empty node takes over the name

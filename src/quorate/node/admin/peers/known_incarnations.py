@@ -5,7 +5,7 @@ vectors. Often the node detects the restore itself (`base.ports.Witness`). Other
 the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). A store that may
 have been restored therefore:
 
-- serves once any peer is connected, or after `PATIENCE_MS` without one. The transport refuses a copy that runs beside
+- serves once any peer is connected, or after `PEER_WAIT_MS` without one. The transport refuses a copy that runs beside
   its original.
 - reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
   reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
@@ -44,11 +44,11 @@ from quorate.node.admin.peers.incarnations import (
     INCARNATIONS_MET_MAX,
     Contact,
     Greeting,
-    Own,
+    OwnHistory,
     Verdict,
+    check_greeting,
     decode_greeting,
     encode_greeting,
-    judge,
 )
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -57,19 +57,19 @@ from quorate.storage.documents import load_whole, sealed
 log = logging.getLogger(__name__)
 
 INCARNATIONS_KEY: Final = b"incarnations"
-PATIENCE_MS: Final = 5_000.0
+PEER_WAIT_MS: Final = 5_000.0
 NEVER: Final = -1.0
 RECENT_MS: Final = 10_000.0
 """A member that disconnected this recently is still saved as connected. Otherwise a clean shutdown, which closes its
 connections first, would save no members at all."""
 RIVAL_TIMEOUT_MS: Final = 4_000.0
 """How long a connected member has to answer when a second process with its identity connects."""
-LOOK_INTERVAL_MS: Final = 5_000.0
-LOOKS_PER_SAVE: Final = 12
+CHECK_INTERVAL_MS: Final = 5_000.0
+CHECKS_PER_SAVE: Final = 12
 GAP_MAX_MS: Final = 2_500.0
 """If a timer is this late, or the wall clock jumps this far, the process or its machine is assumed to have been
 suspended."""
-assert LOOK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
+assert CHECK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
 SETTLED_MS: Final = 5_000.0
 """How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
 within this time."""
@@ -91,7 +91,7 @@ class _StoredIncarnations(msgspec.Struct, array_like=True):
     incarnations: list[int]
     """This store's incarnations, ascending."""
     met: dict[int, tuple[list[int], int, int, int]]
-    """For each member, the first four fields of `_Known`."""
+    """For each member, the first four fields of `_PeerHistory`."""
     age_ms: int = -1
     """How long this store's latest incarnation had lasted when the record was saved."""
     recent: list[int] = []
@@ -101,7 +101,7 @@ class _StoredIncarnations(msgspec.Struct, array_like=True):
 
 
 @dataclass
-class _Known:
+class _PeerHistory:
     """What this process remembers of another member's incarnations."""
 
     incarnations: list[int]
@@ -137,14 +137,14 @@ class Incarnations(Component):
         """When the current incarnation began, and since when this process has run without a stall."""
         self._clocks = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
-        self._looks = 0
+        self._check_count = 0
         # A damaged record is treated as missing. The peers still remember this store's incarnations.
         raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
         stored = _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
         self._last = stored
         self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
         self._disk = stored.disk or self._incarnations[0]
-        self._known = {member: _Known(*met) for member, met in stored.met.items()}
+        self._peer_histories = {member: _PeerHistory(*met) for member, met in stored.met.items()}
         self.on_restarted: Callable[[], None] = lambda: None
         """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
         self._attested: dict[int, bool] = {}
@@ -153,8 +153,8 @@ class Incarnations(Component):
         self._attested_checks = int(not node.view.other_numbers)
         """In how many checks in a row a majority had no sign that this store was restored."""
         self._recent = stored.recent
-        node.ports.tasks.add("incarnations", self._look, LOOK_INTERVAL_MS)
-        node.ports.tasks.add("restored-disk-check", self._look_at_votes, SETTLED_MS)
+        node.ports.tasks.add("incarnations", self._periodic_check, CHECK_INTERVAL_MS)
+        node.ports.tasks.add("restored-disk-check", self._allow_votes, SETTLED_MS)
         self._save()
 
     @property
@@ -162,15 +162,15 @@ class Incarnations(Component):
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Check whether this store may have been restored. If so, serve after `PATIENCE_MS` at the latest."""
-        self._look_at_actors()
-        self._look_at_votes()
-        if self._rings.doubted:
-            self._ports.scheduler.call_later(PATIENCE_MS, self._serve)
+        """Check whether this store may have been restored. If so, serve after `PEER_WAIT_MS` at the latest."""
+        self._allow_actor_reuse()
+        self._allow_votes()
+        if self._rings.may_be_restored:
+            self._ports.scheduler.call_later(PEER_WAIT_MS, self._serve)
 
     def save(self) -> None:
         """Save the record of incarnations at shutdown, with the latest message counts and durations."""
-        self._note(always=True)
+        self._save_if_changed(always=True)
 
     # --- connections ---
 
@@ -178,7 +178,7 @@ class Incarnations(Component):
         self._check_clocks()
         contacts = self._contacts()
         latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))
-        known = self._known.get(member)
+        known = self._peer_histories.get(member)
         told = {number: contacts[number] for number in latest[:CONTACTS_MAX]}
         now_ms = self._ports.clock.monotonic_ms()
         greeting = Greeting(int(now_ms - self._watching_ms), told, disk=self._disk)
@@ -195,23 +195,23 @@ class Incarnations(Component):
         if not 0 <= incarnation <= EPOCH_MASK:
             raise PeerError(f"member {member} reports the invalid store incarnation {incarnation}")
         self._check_clocks()
-        others = any(known.connected for number, known in self._known.items() if number != member)
+        others = any(known.connected for number, known in self._peer_histories.items() if number != member)
         watching_ms = int(self._ports.clock.monotonic_ms() - self._watching_ms)
-        own = Own(
+        own = OwnHistory(
             self._ports.number, self._incarnations, watching_ms, self._contacts(), others, self._last.age_ms, self._disk
         )
-        verdict = judge(own, member, incarnation, greeting, self._ports.transport.exchanged(member)[0])
+        verdict = check_greeting(own, member, incarnation, greeting, self._ports.transport.exchanged(member)[0])
         if verdict is Verdict.ALIEN:
             self._ports.count("copies_of_the_cluster_refused")
             return ALIEN
         if verdict is Verdict.RESUMED:
-            self._begin_anew(member, greeting.met)
+            self._start_new_incarnation(member, greeting.met)
             return RESUMED
-        self._meet(member, incarnation, greeting.disk)
+        self._record_incarnation(member, incarnation, greeting.disk)
         if verdict is Verdict.SET_BACK:
             self._set_back(member, greeting.met)
-        self._attested[member] = verdict is Verdict.FINE
-        self._look_at_actors()
+        self._attested[member] = verdict is Verdict.CONSISTENT
+        self._allow_actor_reuse()
         return ""
 
     def ask(self, member: int, answered: Callable[[bool], None]) -> None:
@@ -220,14 +220,14 @@ class Incarnations(Component):
         ask(self._peers, [member], Probe, RIVAL_TIMEOUT_MS, lambda answers: answered(member in answers))
 
     def on_connected(self, member: int) -> None:
-        known = self._known.get(member)
+        known = self._peer_histories.get(member)
         if known is not None and not known.connected:
             known.connected, known.joined_ms = True, self._ports.clock.monotonic_ms()
-            self._note()
+            self._save_if_changed()
         self._serve()
 
     def on_disconnected(self, member: int) -> None:
-        known = self._known.get(member)
+        known = self._peer_histories.get(member)
         if known is not None:
             known.left_ms = self._ports.clock.monotonic_ms()
             known.lasted_ms = known.lasted_until(known.left_ms)
@@ -238,30 +238,32 @@ class Incarnations(Component):
     def _serve(self) -> None:
         """Start serving, unless this store is known to have been restored. In that case `voter_recovery` decides
         when."""
-        if self._rings.doubted:
+        if self._rings.may_be_restored:
             self._view.start_serving()
 
-    def _meet(self, member: int, incarnation: int, disk: int) -> None:
-        known = self._known.get(member)
+    def _record_incarnation(self, member: int, incarnation: int, disk: int) -> None:
+        known = self._peer_histories.get(member)
         if known is None or known.incarnation != incarnation:
             if known is not None:
                 self.on_restarted()
             before = [] if known is None else [former for former in known.incarnations if former != incarnation]
-            known = self._known[member] = _Known([*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk)
+            known = self._peer_histories[member] = _PeerHistory(
+                [*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk
+            )
             self._save()
         if known.met_ms == NEVER:
             known.met_ms = known.left_ms = self._ports.clock.monotonic_ms()
             known.received = self._ports.transport.exchanged(member)[1]
 
-    def _look_at_actors(self) -> None:
+    def _allow_actor_reuse(self) -> None:
         """Let the store reuse its actor ids if more than half of the other members know of no later incarnation."""
         others = self._view.other_numbers
         if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
             self._storage.epochs.vouch()
 
-    def _look_at_votes(self) -> float | None:
+    def _allow_votes(self) -> float | None:
         """Let this node vote again if, in enough checks in a row, a majority knew of no later incarnation."""
-        if not self._rings.doubted:
+        if not self._rings.may_be_restored:
             return None
         voters = self._rings.chain.ring.voters
         others = [number for number in voters if number != self._ports.number]
@@ -291,7 +293,7 @@ class Incarnations(Component):
         self._forget(met)
         self._save()
 
-    def _begin_anew(self, member: int, met: list[int]) -> None:
+    def _start_new_incarnation(self, member: int, met: list[int]) -> None:
         """Start a new incarnation without a restart, because this machine was restored from a snapshot of its
         memory."""
         self._ports.count("incarnations_begun_anew")
@@ -322,7 +324,7 @@ class Incarnations(Component):
     def _contacts(self) -> dict[int, Contact]:
         now_ms = self._ports.clock.monotonic_ms()
         contacts = {}
-        for member, known in self._known.items():
+        for member, known in self._peer_histories.items():
             since_ms = last_ms = 0
             if known.met_ms != NEVER:
                 since_ms = max(1, int(now_ms - known.met_ms))
@@ -330,17 +332,17 @@ class Incarnations(Component):
             contacts[member] = Contact(known.incarnation, self._frames(member, known), since_ms, last_ms, known.disk)
         return contacts
 
-    def _frames(self, member: int, known: _Known) -> int:
+    def _frames(self, member: int, known: _PeerHistory) -> int:
         if known.met_ms == NEVER:
             return known.frames
         return known.frames + self._ports.transport.exchanged(member)[1] - known.received
 
-    def _look(self) -> float:
+    def _periodic_check(self) -> float:
         """Periodically check whether this process was suspended, and save the record of incarnations if that is due."""
         self._check_clocks()
-        self._looks += 1
-        self._note(always=self._looks % LOOKS_PER_SAVE == 0)
-        return LOOK_INTERVAL_MS
+        self._check_count += 1
+        self._save_if_changed(always=self._check_count % CHECKS_PER_SAVE == 0)
+        return CHECK_INTERVAL_MS
 
     def _check_clocks(self) -> None:
         """If this process was suspended or its clock has jumped, forget since when it has been in contact with each
@@ -351,22 +353,22 @@ class Incarnations(Component):
         monotonic_ms, wall_ms = self._ports.clock.monotonic_ms(), self._ports.clock.wall_ms()
         passed_ms, moved_ms = monotonic_ms - self._clocks[0], wall_ms - self._clocks[1]
         self._clocks = (monotonic_ms, wall_ms)
-        if passed_ms > LOOK_INTERVAL_MS + GAP_MAX_MS or abs(moved_ms - passed_ms) > GAP_MAX_MS:
+        if passed_ms > CHECK_INTERVAL_MS + GAP_MAX_MS or abs(moved_ms - passed_ms) > GAP_MAX_MS:
             self._forget_times()
 
     def _forget_times(self) -> None:
         self._watching_ms = self._ports.clock.monotonic_ms()
-        for member, known in self._known.items():
+        for member, known in self._peer_histories.items():
             known.frames, known.met_ms = self._frames(member, known), NEVER
             if known.connected:
-                self._meet(member, known.incarnation, known.disk)
+                self._record_incarnation(member, known.incarnation, known.disk)
 
-    def _note(self, always: bool = False) -> None:
+    def _save_if_changed(self, always: bool = False) -> None:
         """Save the record if the set of recently connected members has changed, or if `always` is true."""
         now_ms = self._ports.clock.monotonic_ms()
         recent = [
             member
-            for member, known in self._known.items()
+            for member, known in self._peer_histories.items()
             if known.connected or (known.left_ms != NEVER and now_ms - known.left_ms < RECENT_MS)
         ]
         if always or recent != self._recent:
@@ -377,7 +379,7 @@ class Incarnations(Component):
         now_ms = self._ports.clock.monotonic_ms()
         met = {
             member: (known.incarnations, self._frames(member, known), known.lasted_until(now_ms), known.disk)
-            for member, known in self._known.items()
+            for member, known in self._peer_histories.items()
         }
         stored = _StoredIncarnations(self._incarnations, met, int(now_ms - self._began_ms), self._recent, self._disk)
         try:

@@ -101,6 +101,6 @@ class Newcomers(Component):
         """
         chain, connected = self._rings.chain, self._ports.transport.connected
         voters = chain.ring.voters
-        remembers = chain.memory is Memory.WHOLE and not chain.doubted and not self._rings.view.awaits_members
+        remembers = chain.memory is Memory.WHOLE and not chain.may_be_restored and not self._rings.view.awaits_members
         reached = [number for number in voters if (remembers if number == self._ports.number else connected(number))]
         return len(voters) > 1 and len(reached) >= consensus.majority(voters)

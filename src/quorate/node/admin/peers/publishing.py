@@ -20,7 +20,7 @@ Deliver = Callable[[bytes, bytes, bool], None]
 """Called with a published message's channel, its payload, and whether the channel is sharded."""
 
 
-class Publishing(Component):
+class Publisher(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._deliver: Deliver = lambda channel, message, sharded: None

@@ -18,10 +18,10 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import Stopping
 
-PATIENCE_MS: Final = 500
+PROBE_WAIT_MS: Final = 500
 """How long a stopping node waits for its peers to answer the probe. It then waits as long again for running
 requests."""
-LOOK_INTERVAL_MS: Final = 2
+POLL_INTERVAL_MS: Final = 2
 AVOIDED_MS: Final = 5_000
 """A peer that is still connected this long after announcing its stop is used again."""
 
@@ -45,11 +45,11 @@ class OrderlyStop(Component):
         told = [
             member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())
         ]
-        await answers(peers, told, Probe, PATIENCE_MS)
-        ends_ms = clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(told)
+        await answers(peers, told, Probe, PROBE_WAIT_MS)
+        ends_ms = clock.monotonic_ms() + PROBE_WAIT_MS + peers.patience_ms(told)
         parked = self._storage.cold_reads.requests
         while (self._load.in_flight or parked or self._has_moves()) and clock.monotonic_ms() < ends_ms:
-            await pause(self._ports, LOOK_INTERVAL_MS)
+            await pause(self._ports, POLL_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
         """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""

@@ -25,7 +25,7 @@ from quorate.base.plain_text import shell_word
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.secrets import id_of_key
-from quorate.metadata.workers import called
+from quorate.metadata.workers import nodes_named
 from quorate.net.address import split_address
 from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
@@ -44,7 +44,7 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 class Candidates(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._heard: dict[str, tuple[Candidacy, float]] = {}
+        self._announcements: dict[str, tuple[Candidacy, float]] = {}
 
     def on_candidacy(self, message: Candidacy, answer: Callable[[CandidacyReply], None]) -> None:
         """Record a candidate's announcement. Answer with the current ring, and with the reason if it is refused."""
@@ -56,28 +56,30 @@ class Candidates(Component):
         reply = CandidacyReply(ring, self._fault(message), self._ports.options.grace_ms // 1000)
         former = next((member for member in members if member.name == message.name), None)
         if not reply.refused and not known and former is not None and self._view.is_member:
-            run(self._give_back(former, reply), answer)
+            run(self._restore_identity(former, reply), answer)
             return
         if not reply.refused and not known:
-            self._note(message)
+            self._record_announcement(message)
         answer(reply)
 
-    def present(self) -> list[tuple[Candidacy, float]]:
+    def current_candidates(self) -> list[tuple[Candidacy, float]]:
         """Return the latest announcement of each current candidate, with its monotonic time of arrival."""
         now_ms = self._ports.clock.monotonic_ms()
         members = {member.id: True for member in self._view.ring.members}
-        self._heard = {
-            id: found for id, found in self._heard.items() if now_ms - found[1] <= SILENT_AFTER_MS and id not in members
+        self._announcements = {
+            id: found
+            for id, found in self._announcements.items()
+            if now_ms - found[1] <= SILENT_AFTER_MS and id not in members
         }
-        return list(self._heard.values())
+        return list(self._announcements.values())
 
-    def called(self, name: str, if_member: str = "") -> list[Candidacy]:
+    def candidates_named(self, name: str, if_member: str = "") -> list[Candidacy]:
         """Return the candidate with this name or id, or all waiting workers of the host with this name.
 
         Raises `CallerError` if there is none. `if_member` is appended to the error if the node has already joined.
         """
-        present = [found for found, _ in self.present()]
-        found = called(present, name)
+        present = [found for found, _ in self.current_candidates()]
+        found = nodes_named(present, name)
         for candidate in found:
             same = sum(other.name == candidate.name for other in found)
             if same > 1:
@@ -85,7 +87,7 @@ class Candidates(Component):
                     f"{same} waiting nodes are named '{candidate.name}'. Choose one by its id, which `quorate members "
                     "--json` shows"
                 )
-        if not found and called(self._view.ring.members, name):
+        if not found and nodes_named(self._view.ring.members, name):
             raise CallerError(f"{name} is already a member{if_member}")
         if not found:
             known = ", ".join(candidate.name for candidate in present) or "none"
@@ -97,7 +99,7 @@ class Candidates(Component):
 
     def in_region(self, region: str) -> list[Candidacy]:
         """Return the candidates in `region`, in the same order on every member. Raises `CallerError` if none."""
-        present = sorted((found for found, _ in self.present()), key=lambda one: (one.name, one.id))
+        present = sorted((found for found, _ in self.current_candidates()), key=lambda one: (one.name, one.id))
         found = [candidate for candidate in present if candidate.region == region]
         if not found:
             known = ", ".join(f"{one.name} in {one.region or 'no region'}" for one in present) or "none"
@@ -116,10 +118,10 @@ class Candidates(Component):
                 **({"region": found.region} if found.region else {}),
                 "heard_s_ago": round((now_ms - when_ms) / 1000, 1),
             }
-            for found, when_ms in sorted(self.present(), key=lambda pair: pair[0].name)
+            for found, when_ms in sorted(self.current_candidates(), key=lambda pair: pair[0].name)
         ]
 
-    async def _give_back(self, former: Member, reply: CandidacyReply) -> CandidacyReply:
+    async def _restore_identity(self, former: Member, reply: CandidacyReply) -> CandidacyReply:
         """Give a node with an empty disk the identity of member `former`, unless the old process may still run."""
         if not self._view.serves:
             return replace(reply, waits_for=self._rings.why_not_serving)
@@ -151,12 +153,12 @@ class Candidates(Component):
         log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
         return replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id)
 
-    def _note(self, message: Candidacy) -> None:
-        self._heard.pop(message.id, None)
-        if len(self._heard) >= CANDIDATES_MAX and len(self.present()) >= CANDIDATES_MAX:
-            del self._heard[next(iter(self._heard))]
+    def _record_announcement(self, message: Candidacy) -> None:
+        self._announcements.pop(message.id, None)
+        if len(self._announcements) >= CANDIDATES_MAX and len(self.current_candidates()) >= CANDIDATES_MAX:
+            del self._announcements[next(iter(self._announcements))]
         # The `pop` above makes this entry go last, so the first entry is always the oldest.
-        self._heard[message.id] = (message, self._ports.clock.monotonic_ms())
+        self._announcements[message.id] = (message, self._ports.clock.monotonic_ms())
 
     def _own_peer_address(self) -> str:
         ring = self._view.ring
@@ -170,10 +172,10 @@ class Candidates(Component):
                 f"{message.name} was removed from this cluster. Start it with an empty data directory to join as a "
                 "new node"
             )
-        return malformed(message)
+        return invalid_reason(message)
 
 
-def malformed(message: Candidacy) -> str:
+def invalid_reason(message: Candidacy) -> str:
     """Return the reason why a candidate's description of itself is invalid, or "" if it is valid."""
     texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
     if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:

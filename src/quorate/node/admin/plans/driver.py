@@ -32,8 +32,8 @@ from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk, StandingReply
-from quorate.metadata.plans.advance import Waiting, may_advance, readers_away
-from quorate.metadata.plans.succession import advanced, taken_back
+from quorate.metadata.plans.advance import Waiting, may_advance, unreachable_readers
+from quorate.metadata.plans.succession import abort_plan, advance_stage
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
@@ -48,24 +48,24 @@ _COMPLETED: Final = {
     Stage.READ_NEW: "the change is complete",
 }
 """The log's text for the end of each stage."""
-LOOK_INTERVAL_MS: Final = 500.0
-LOOK_SOON_MS: Final = 1.0
+CHECK_INTERVAL_MS: Final = 500.0
+CHECK_SOON_MS: Final = 1.0
 """The delay between a member's progress report and the next check of the plan. It lets several reports share a
 check."""
-UNASKED: Final = 0
+UNSOLICITED: Final = 0
 """The `id` of a progress report that a member sends without being asked."""
-BARRED: Final = (COUNT_MAX, 0)
+VETO: Final = (COUNT_MAX, 0)
 """A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. It matches no real plan, so it never
 counts as a finished bootstrap."""
 RANK_DELAY_MS: Final = 2_000.0
 STANDING_TIMEOUT_MS: Final = 1_000
-LEAVER_PATIENCE_MS: Final = 60_000.0
+LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
-NEWCOMER_PATIENCE_MS: Final = 10_000.0
+NEWCOMER_WAIT_MS: Final = 10_000.0
 """A joining node that has not connected after this long is reported as missing."""
 CONNECT_TIMEOUT_MS: Final = 60_000.0
 """A plan is aborted if a joining node has not connected after this long."""
-CONVERSION_PATIENCE_MS: Final = 5_000.0
+CONVERSION_WAIT_MS: Final = 5_000.0
 """A change of a bucket's `conflicts` mode is aborted if a member is unreachable for this long."""
 
 
@@ -80,7 +80,7 @@ class PlanDriver(Component):
         self._emptied = node.storage.emptied
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
         """Returns the replica groups that have yet to hand over the keys that the plan takes from them."""
-        self._barring: tuple[int, ...] = ()
+        self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
         """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
@@ -92,17 +92,17 @@ class PlanDriver(Component):
         once."""
         self._all_usable_ms = 0.0
         """When a check last found that no unreachable member blocks a change of a bucket's `conflicts` mode. The change
-        is aborted `CONVERSION_PATIENCE_MS` later."""
+        is aborted `CONVERSION_WAIT_MS` later."""
         self._task = node.ports.tasks.add("plan-driver", self._tick, 0)
-        self._reported: dict[int, StandingReply] = {}
+        self._member_reports: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
-        node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_standing})
+        node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_progress_report})
 
     def on_ring(self) -> None:
         """Report this node's progress after it has switched to a newer ring, since that ring may begin a new stage."""
-        transition, self._barring = self._view.ring.transition, ()
+        transition, self._vetoing_members = self._view.ring.transition, ()
         if transition is None or transition.reads_before:
-            self._reported = {}
+            self._member_reports = {}
         if transition is not None:
             self.report()
 
@@ -115,22 +115,22 @@ class PlanDriver(Component):
         """Send this node's progress to the first reachable voter."""
         first = next((voter for voter in sorted(self._rings.chain.ring.voters) if self._peers.usable(voter)), 0)
         if first == self._ports.number:
-            self._task.hurry(LOOK_SOON_MS)
+            self._task.hurry(CHECK_SOON_MS)
         elif first:
-            self._ports.transport.send(first, self._standing(UNASKED))
+            self._ports.transport.send(first, self._own_progress(UNSOLICITED))
 
-    def _on_standing(self, member: int, message: StandingReply, age_ms: float) -> None:
+    def _on_progress_report(self, member: int, message: StandingReply, age_ms: float) -> None:
         """Handle an answer to a `StandingAsk`, or a member's own report of its progress."""
-        if message.id != UNASKED:
+        if message.id != UNSOLICITED:
             self._peers.dispatch.on_reply(member, message, age_ms)
         elif member in self._view.names:
-            self._reported[member] = message
-            self._task.hurry(LOOK_SOON_MS)
+            self._member_reports[member] = message
+            self._task.hurry(CHECK_SOON_MS)
 
     def obstacles(self) -> list[str]:
         """Return advice for the operator about the unreachable members that block the current plan."""
-        newcomers_are_late = self._plan_age_ms() >= NEWCOMER_PATIENCE_MS
-        return blocked_by(self._node, self._leavers_away(), newcomers_are_late)
+        newcomers_are_late = self._plan_age_ms() >= NEWCOMER_WAIT_MS
+        return blocked_by(self._node, self._unreachable_leavers(), newcomers_are_late)
 
     def _plan_age_ms(self) -> float:
         """Return how long this node has known of the current plan."""
@@ -142,22 +142,24 @@ class PlanDriver(Component):
 
     def waiting(self) -> Waiting | None:
         """Return what the next stage of the current plan is waiting for, as far as this node knows, or None."""
-        barred = Waiting("remedy", self._barring, len(self._barring), 0) if self._barring else None
-        return self._judge({}) or barred
+        barred = (
+            Waiting("remedy", self._vetoing_members, len(self._vetoing_members), 0) if self._vetoing_members else None
+        )
+        return self._next_stage_blocker({}) or barred
 
     def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
-        standing = self._standing(message.id)
+        standing = self._own_progress(message.id)
         if self._emptied.bars_plan():
-            standing = replace(standing, bootstrapped=BARRED)
+            standing = replace(standing, bootstrapped=VETO)
         self._ports.transport.send(member, standing)
 
-    def _standing(self, number: int) -> StandingReply:
+    def _own_progress(self, number: int) -> StandingReply:
         serves = self._view.serves
         confirmed = self._rings.chain.confirmed.position if serves else (0, 0)
         bootstrapped = self._plan_bootstrap.bootstrapped if serves else (0, 0)
         return StandingReply(number, confirmed, bootstrapped)
 
-    def _judge(self, answers: dict[int, Any]) -> Waiting | None:
+    def _next_stage_blocker(self, answers: dict[int, Any]) -> Waiting | None:
         """Return what the next stage is waiting for, or None. The members' direct `answers` override gossip and
         reports."""
         forced = self._rings.chain.confirmed.forced
@@ -167,7 +169,7 @@ class PlanDriver(Component):
             number = member.number
             told = [answers.get(number)]
             if told[0] is None:
-                told = [self._gossip.facts_of(number), self._reported.get(number)]
+                told = [self._gossip.facts_of(number), self._member_reports.get(number)]
             for standing in told:
                 if standing is not None and standing.confirmed[0] == forced:
                     confirmed[number] = max(confirmed.get(number, 0), standing.confirmed[1])
@@ -181,17 +183,17 @@ class PlanDriver(Component):
             if walking:
                 return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
-            return readers_away(joint, down, quorums)
+            return unreachable_readers(joint, down, quorums)
         if not joint.reads_before and (groups := self.undrained()):
             voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
             return waiting or Waiting("handover", voters, len(voters), 0)
         return waiting
 
     async def _tick(self) -> float:
-        await self._look()
-        return LOOK_INTERVAL_MS
+        await self._check_plan()
+        return CHECK_INTERVAL_MS
 
-    async def _look(self) -> None:
+    async def _check_plan(self) -> None:
         age_ms, now_ms = self._plan_age_ms(), self._ports.clock.monotonic_ms()
         away = self._peers.unusable() if self._view.converting is not None else []
         if not away:
@@ -203,20 +205,20 @@ class PlanDriver(Component):
             return
         usable = [member for member in voters if self._peers.usable(member)]
         rank = usable.index(self._ports.number) if self._ports.number in usable else len(usable)
-        waiting = self._judge({})
+        waiting = self._next_stage_blocker({})
         if waiting is not None:
             self._may_since_ms = None
             self._log_obstacles()
             if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
-                await self._take_back(Stage.CONNECT, list(waiting.members), why)
-            elif away and now_ms - self._all_usable_ms >= CONVERSION_PATIENCE_MS + rank * RANK_DELAY_MS:
-                await self._take_back(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
+                await self._abort_plan(Stage.CONNECT, list(waiting.members), why)
+            elif away and now_ms - self._all_usable_ms >= CONVERSION_WAIT_MS + rank * RANK_DELAY_MS:
+                await self._abort_plan(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
         if self._may_since_ms is None:
             self._may_since_ms = now_ms
         waited_ms = now_ms - self._may_since_ms
-        if waited_ms < LEAVER_PATIENCE_MS and not self._view.joint.reads_before and self._leavers_away():
+        if waited_ms < LEAVER_WAIT_MS and not self._view.joint.reads_before and self._unreachable_leavers():
             # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
             return
         if waited_ms >= rank * RANK_DELAY_MS:
@@ -229,18 +231,18 @@ class PlanDriver(Component):
         blocked = self.obstacles() if self._peers.unusable() else []
         if blocked != self._blocked:
             self._blocked, self._blocked_since_ms = blocked, now_ms
-        elif now_ms - self._blocked_since_ms >= NEWCOMER_PATIENCE_MS:
+        elif now_ms - self._blocked_since_ms >= NEWCOMER_WAIT_MS:
             self._blocked_since_ms = math.inf
             for obstacle in blocked:
                 log.warning("plan %s waits. %s", self._plan, obstacle)
 
-    async def _take_back(self, stage: Stage, missing: list[int], why: str) -> None:
+    async def _abort_plan(self, stage: Stage, missing: list[int], why: str) -> None:
         """Abort the plan, because it cannot leave `stage` without the `missing` members."""
         plan, names = self._plan, ", ".join(self._peers.names(missing))
-        if await self._decisions.decided(lambda present: taken_back(_unmoved(present, plan, stage))) is None:
+        if await self._decisions.decided(lambda present: abort_plan(_require_same_stage(present, plan, stage))) is None:
             log.warning("plan %s was taken back: %s %s", plan, names, why)
 
-    def _leavers_away(self) -> list[int]:
+    def _unreachable_leavers(self) -> list[int]:
         """Return the unreachable members that the current plan removes, except those declared permanently lost."""
         transition = self._view.ring.transition
         leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
@@ -250,22 +252,22 @@ class PlanDriver(Component):
         """Ask the members directly, and propose the next stage if their answers allow it."""
         found = await answers(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS)
         transition = self._view.ring.transition
-        barring = [number for number, answer in found.items() if answer.bootstrapped == BARRED]
+        barring = [number for number, answer in found.items() if answer.bootstrapped == VETO]
         barring += [self._ports.number] * self._emptied.bars_plan()
-        self._barring = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
-        if transition is None or self._barring or self._judge(found) is not None:
+        self._vetoing_members = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
+        if transition is None or self._vetoing_members or self._next_stage_blocker(found) is not None:
             return
         plan, stage = transition.plan, transition.stage
         away = [number for number in transition.leaving if number not in found and number != self._ports.number]
 
         def advance(present: ClusterMetadata) -> ClusterMetadata:
-            return advanced(_unmoved(present, plan, stage), away, self._ports.clock.wall_ms())
+            return advance_stage(_require_same_stage(present, plan, stage), away, self._ports.clock.wall_ms())
 
         if await self._decisions.decided(advance) is None:
             log.info("plan %s: %s", plan, _COMPLETED[stage])
 
 
-def _unmoved(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:
+def _require_same_stage(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:
     """Return the metadata `present` unchanged if it still has `plan` at this `stage`. Otherwise raise `CallerError`."""
     now = present.ring.transition
     if now is None or (now.plan, now.stage) != (plan, stage):

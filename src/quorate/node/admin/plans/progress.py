@@ -12,7 +12,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import tokens_by_member
 from quorate.net.waits import run
-from quorate.node.admin.buckets.bucket_changes import changing
+from quorate.node.admin.buckets.bucket_changes import changing_buckets
 from quorate.node.admin.plans.candidates import Candidates
 from quorate.node.admin.plans.driver import PlanDriver
 from quorate.node.admin.reports.inspection import status_reports
@@ -61,7 +61,7 @@ class Progress:
             "joining": [names[number] for number in transition.joining],
             "leaving": [names[number] for number in transition.leaving],
             "stopped": [names[number] for number in transition.stopped],
-            "buckets": changing(view.metadata),
+            "buckets": changing_buckets(view.metadata),
             "waiting": [waiting.text(names)] if waiting is not None else soon,
             "blocked": blocked,
         }

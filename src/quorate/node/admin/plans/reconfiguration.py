@@ -22,7 +22,7 @@ from quorate.base.plain_text import shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, side_of
-from quorate.interface.partial_transactions import Survey, refusal, remedied, remedy_warnings
+from quorate.interface.partial_transactions import Survey, apply_remedy, refusal, remedy_warnings
 from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.metadata.contents import ClusterMetadata, of_value
 from quorate.metadata.placement.stages import move_member
@@ -38,8 +38,8 @@ from quorate.metadata.plans.plan import (
 )
 from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
 from quorate.metadata.plans.risks import balance_warnings, refused_for_good
-from quorate.metadata.plans.succession import forced, plan_with_copies, started, taken_back
-from quorate.metadata.workers import called
+from quorate.metadata.plans.succession import abort_plan, forced, plan_with_copies, started
+from quorate.metadata.workers import nodes_named
 from quorate.net.waits import run
 from quorate.node.admin.plans.candidates import Candidates, as_member
 from quorate.node.admin.plans.progress import Progress
@@ -85,7 +85,7 @@ class Reconfiguration(Component):
         found, buckets = self._plan(present, change)
         document = self._document(found, buckets)
         begun = started(present, found, buckets)
-        remedied(begun, change.remedy)
+        apply_remedy(begun, change.remedy)
         document["blocked"] = obstructs(self._view, self._peers, begun, change) + refusal(begun, survey, change.remedy)
         document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
         if len(found.after.members) > len(present.ring.members):
@@ -99,7 +99,7 @@ class Reconfiguration(Component):
     async def _commit(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
         if change.stopped and not change.even_if_running:
             advice = "Stop it first, or leave out --stopped so that it hands over its data"
-            await self._check_stopped(self._members_meant(change), advice)
+            await self._check_stopped(self._resolve_members(change), advice)
         survey = await self._survey_for(change)
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
@@ -113,14 +113,14 @@ class Reconfiguration(Component):
                     if transition is not None and transition.plan == plan_id:
                         raise CallerError(f"plan {plan_id} has already started. `quorate transfers` shows its progress")
                     raise CallerError("the ring has changed since this plan was made. Make a new plan")
-                made[:] = [(present, _checked(started(present, found, buckets), survey, change.remedy))]
+                made[:] = [(present, _apply_and_check_remedy(started(present, found, buckets), survey, change.remedy))]
             return made[0][1]
 
         return await self._change(begun)
 
     def abort(self, reply: Reply) -> None:
         """Abort the current plan, unless reads have already moved to the new replicas."""
-        run(self._change(taken_back), reply)
+        run(self._change(abort_plan), reply)
 
     def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
         """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
@@ -130,9 +130,9 @@ class Reconfiguration(Component):
         numbers = self._lost_members(lost)
         if not even_if_running:
             await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
-        survey = await self._survey.take(numbers, remedy)
+        survey = await self._survey.run_survey(numbers, remedy)
         after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
-        if failure := await self._decisions.force(_checked(after, survey, remedy)):
+        if failure := await self._decisions.force(_apply_and_check_remedy(after, survey, remedy)):
             return failure
         progress = await self._progress.of_plan()
         return Admin(progress.document | cost) if cost["warnings"] else progress
@@ -144,19 +144,19 @@ class Reconfiguration(Component):
     async def _preview_force(self, lost: list[str], remedy: Remedy) -> Admin:
         numbers = self._lost_members(lost)
         after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
-        remedied(after, remedy)
-        blocked = refusal(after, await self._survey.take(numbers, remedy), remedy)
+        apply_remedy(after, remedy)
+        blocked = refusal(after, await self._survey.run_survey(numbers, remedy), remedy)
         return Admin({**cost, "blocked": blocked} if blocked else cost)
 
     async def _survey_for(self, change: MembershipChange) -> Survey:
         change.check()
-        lost = self._members_meant(change) if change.stopped and change.kind in ("leave", "replace") else []
-        return await self._survey.take(lost, change.remedy)
+        lost = self._resolve_members(change) if change.stopped and change.kind in ("leave", "replace") else []
+        return await self._survey.run_survey(lost, change.remedy)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
         """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
         node."""
-        numbers = [number for name in lost for number in self._members_called(name)]
+        numbers = [number for name in lost for number in self._members_named(name)]
         if self._ports.number in numbers:
             raise CallerError("this node is named as lost. Run the command on another node, with --node")
         if not numbers:
@@ -184,7 +184,7 @@ class Reconfiguration(Component):
         )
         if wanted == told:
             return None
-        failure = await self._decisions.decided(partial(_moved, wanted))
+        failure = await self._decisions.decided(partial(_with_member_moved, wanted))
         if failure is None:
             log.info("the cluster now uses this node's new address %s", wanted.peer_address)
             return None
@@ -202,7 +202,7 @@ class Reconfiguration(Component):
     def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
         """Return the plan for `change`, and the bucket table after it. Raises `CallerError`."""
         change.check()
-        found, buckets = plan_with_copies(present, lambda used: self._planned(present.ring, change, used))
+        found, buckets = plan_with_copies(present, lambda used: self._make_plan(present.ring, change, used))
         if change.kind == "rename":
             check_unnamed(change.region or "", buckets)
             # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
@@ -213,12 +213,12 @@ class Reconfiguration(Component):
             check_kept(present, found.after, buckets, change.stopped)
         return found, buckets
 
-    def _planned(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
+    def _make_plan(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
         if change.kind == "join":
             return plan_join(ring, self._newcomers_of(change, ring.last_number), used)
         if change.kind == "rename":
             return plan_rename(ring, change.region or "", change.by, used)
-        numbers = self._members_meant(change)
+        numbers = self._resolve_members(change)
         if change.kind == "leave":
             return plan_leave(ring, numbers, used, change.stopped)
         if change.kind == "replace":
@@ -231,7 +231,7 @@ class Reconfiguration(Component):
         """Return warnings if `change` treats a running member as stopped, or an unreachable one as running."""
         if change.kind not in ("leave", "replace"):
             return []
-        numbers = self._members_meant(change)
+        numbers = self._resolve_members(change)
         running = [number for number in numbers if self._peers.usable(number)]
         if change.stopped and running:
             return [f"{', '.join(self._peers.names(running))}: still running, so --stopped will be refused"]
@@ -251,21 +251,21 @@ class Reconfiguration(Component):
         if change.kind == "join" and change.region is not None:
             candidates = self._candidates.in_region(change.region)
         elif change.kind == "join":
-            candidates = self._candidates.called(change.node)
+            candidates = self._candidates.candidates_named(change.node)
         else:
             leave = f"`quorate leave {shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
-            candidates = self._candidates.called(change.by, f". To remove {change.node}, run {leave}")
+            candidates = self._candidates.candidates_named(change.by, f". To remove {change.node}, run {leave}")
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 
-    def _members_meant(self, change: MembershipChange) -> list[int]:
+    def _resolve_members(self, change: MembershipChange) -> list[int]:
         if change.region is None:
-            return self._members_called(change.node)
+            return self._members_named(change.node)
         return [member.number for member in members_in(self._view.ring.members, change.region)]
 
-    def _members_called(self, name: str) -> list[int]:
+    def _members_named(self, name: str) -> list[int]:
         """Return the numbers of the members that `name` stands for: one member, or all workers of a host."""
         members = self._view.ring.members
-        found = called(members, name)
+        found = nodes_named(members, name)
         if not found:
             raise CallerError(f"no member is named '{name}'. Members: {', '.join(one.name for one in members)}")
         return [member.number for member in found]
@@ -316,11 +316,11 @@ class Reconfiguration(Component):
         }
 
 
-def _moved(member: Member, present: ClusterMetadata) -> ClusterMetadata:
+def _with_member_moved(member: Member, present: ClusterMetadata) -> ClusterMetadata:
     return replace(present, ring=move_member(present.ring, member))
 
 
-def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
+def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
     """Return `begun`, the metadata that starts a plan, with the operator's `remedy` applied (such as deleting buckets).
 
     Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
@@ -328,7 +328,7 @@ def _checked(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterM
     """
     if blocked := refusal(begun, survey, remedy):
         raise CallerError(f"nothing was changed: {blocked[0]}")
-    return remedied(begun, remedy)
+    return apply_remedy(begun, remedy)
 
 
 def _forced_with_cost(

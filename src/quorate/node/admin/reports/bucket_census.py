@@ -71,7 +71,7 @@ class _Tally:
         if self.decoded < DECODED_MAX or not self.live:
             self.decoded += 1
             self.decoded_bytes += size_bytes
-            expiry_ms, in_pages = _look_at(key, stored, now_ms)
+            expiry_ms, in_pages = _measure_record(key, stored, now_ms)
             if expiry_ms is not None:
                 self.expiring += expiry_ms > 0
                 self.ttl_ms += max(0, expiry_ms - now_ms)
@@ -98,7 +98,7 @@ class _Tally:
         return round(self.estimate()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
 
 
-def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
+def _measure_record(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
     """Return (expiry, extra bytes) for one record. The expiry is 0 without a TTL, and None if the key is deleted or
     expired. The extra bytes are those that a large collection stores outside its record."""
     try:
@@ -112,7 +112,7 @@ def _look_at(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
     return siblings[-1].expiry_ms if siblings else None, 0
 
 
-def _added(one: BucketSize, other: BucketSize | None) -> BucketSize:
+def _add_sizes(one: BucketSize, other: BucketSize | None) -> BucketSize:
     if other is None:
         return one
     expiring = one.expiring + other.expiring
@@ -132,7 +132,7 @@ class BucketCensus(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._running = 0
-        self._work = 0
+        self._work_done = 0
         serve(self._peers, CensusAsk, self._answer)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
@@ -162,7 +162,9 @@ class BucketCensus(Component):
         for one in replies.values():
             for (stored, keys, size_bytes), ttls in zip(one.sizes, chain(one.ttls, repeat((0, 0))), strict=False):
                 if keys and (not upto or _position(stored) <= upto):
-                    sums[stored] = _added(BucketSize(bucket_name(stored), keys, size_bytes, *ttls), sums.get(stored))
+                    sums[stored] = _add_sizes(
+                        BucketSize(bucket_name(stored), keys, size_bytes, *ttls), sums.get(stored)
+                    )
             await pause(self._ports, 0)
         live = [stored for stored in sorted(sums, key=_position) if view.bucket_epochs.is_live(stored)]
         if len(live) > limit:
@@ -233,9 +235,9 @@ class BucketCensus(Component):
         await self._spend(SEEK_RECORDS, time)
 
     async def _spend(self, records: int, time: Slice) -> None:
-        self._work += records
-        if self._work >= CHUNK_RECORDS or time.rest_ms():
-            self._work = 0
+        self._work_done += records
+        if self._work_done >= CHUNK_RECORDS or time.rest_ms():
+            self._work_done = 0
             await pause(self._ports, min(time.rest_ms(), SCAN_WAIT_MS_MAX))
 
     async def _count_range(

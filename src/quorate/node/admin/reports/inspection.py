@@ -32,7 +32,7 @@ from quorate.values.elements.elements import COUNTER, HASH, HYPERLOGLOG, LIST, S
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import are_paged, paged_in
 
-AWAY_MS: Final = 60_000.0
+POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
 EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
@@ -71,7 +71,7 @@ class Inspection(Component):
         self._sweep = sweep
         self._transfer = transfer
         self._out_of_touch = out_of_touch
-        self._lacking = lacking
+        self._not_ready_reason = lacking
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
@@ -96,7 +96,7 @@ class Inspection(Component):
             "name": self._peers.names([self._ports.number])[0],
             "state": state,
             "reason": reason,
-            "not_ready_because": self._lacking(),
+            "not_ready_because": self._not_ready_reason(),
             "version": __version__,
             "feature_level": self._view.metadata.level,
             "feature_level_max": FEATURE_LEVEL_MAX,
@@ -112,7 +112,7 @@ class Inspection(Component):
             "hints": self.hints(),
             "partitions_being_filled": len(self._bootstrap.partitions),
             "filling_waits_for": self._peers.names(self._bootstrap.waits_for()),
-            "awaits_hints_from": self._peers.names(list(self._bootstrap.owing)),
+            "awaits_hints_from": self._peers.names(list(self._bootstrap.peers_with_hints)),
             "trees": self._storage.trees.report(),
             "store_damage": self._storage.records.damage.notice,
             "partial_transactions": self._storage.emptied.notice,
@@ -218,7 +218,7 @@ class Inspection(Component):
         has long been unreachable, or blocks tombstone removal or a bootstrap."""
         reports = [member["report"] for member in members]
         reached = {name: True for report in reports for name in report.get("connected_to", [])}
-        away_since_ms = self._ports.clock.monotonic_ms() - AWAY_MS
+        away_since_ms = self._ports.clock.monotonic_ms() - POSSIBLY_LOST_MS
         away = [number for number, since_ms in self._peers.disconnected.items() if since_ms <= away_since_ms]
         names = {
             name: True

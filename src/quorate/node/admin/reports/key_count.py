@@ -25,7 +25,7 @@ from quorate.base.keyspace import (
     storage_key,
 )
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answer, numbered, serve
+from quorate.dynamo.gossip.answers import answer, serve, with_request_id
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import decode_record
@@ -98,7 +98,7 @@ class KeyCount(Component):
             if member == self._ports.number:
                 page = await self._page(ask)
             else:
-                page = await answer(self._peers, member, partial(numbered, ask), TIMEOUT_MS)
+                page = await answer(self._peers, member, partial(with_request_id, ask), TIMEOUT_MS)
             if page is None or page.status != Status.OK:
                 break
             total += sum([keys for stored, keys in page.counts if request.counts(bucket_name(stored))])

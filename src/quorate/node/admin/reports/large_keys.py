@@ -39,7 +39,7 @@ GROWN_BYTES_MAX: Final = 2 * MIB
 class LargeKeys(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._found: dict[bytes, KeySummary] = {}
+        self._largest_keys: dict[bytes, KeySummary] = {}
         """The largest keys found so far, by storage key."""
         self._floor_bytes = 0
         self._reach: list[int] = []
@@ -57,7 +57,7 @@ class LargeKeys(Component):
         # Search again early if the reachable members have changed, because they determine which partitions this node
         # covers.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
-        contents = self._storage.commits.data_writes, self._view.version, len(self._found)
+        contents = self._storage.commits.data_writes, self._view.version, len(self._largest_keys)
         is_due = now_ms >= self._search_due_ms and contents != self._contents
         if self._task.state == "idle" and self._view.serves and (is_due or reach != self._reach):
             self._reach, self._contents = reach, contents
@@ -66,11 +66,11 @@ class LargeKeys(Component):
         if now_ms >= self._check_due_ms:
             self._check_due_ms = now_ms + CHECK_VALID_MS
             await self.check_grown()
-            for key in list(self._found):
+            for key in list(self._largest_keys):
                 await self._check(key)
                 await pause(self._ports, 0)
         found = []
-        for stored_key, summary in self._found.items():
+        for stored_key, summary in self._largest_keys.items():
             _, bucket, key = split_storage_key(stored_key)
             found.append(LargeKey(text_of(bucket_name(bucket)), text_of(key), key, summary.type, summary.size_bytes))
         return found
@@ -89,7 +89,7 @@ class LargeKeys(Component):
     async def _check(self, key: bytes) -> int:
         """Measure a key again, and return the number of bytes read."""
         await self._storage.cold_reads.rows(Space.DATA, [key])
-        if self._found.pop(key, None) is not None:
+        if self._largest_keys.pop(key, None) is not None:
             self._floor_bytes = 0
         try:
             stored = None if self._streamer.stopped else self._ports.engine.get(Space.DATA, key)
@@ -111,7 +111,7 @@ class LargeKeys(Component):
         summary = summary_of(name, got(record, 0, self._ports.clock.wall_ms()))
         if summary.size_bytes <= self._floor_bytes or not self._view.bucket_epochs.is_live(bucket):
             return
-        found = self._found
+        found = self._largest_keys
         found[key] = summary
         if len(found) > TOP_MAX:
             self._floor_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
@@ -135,7 +135,7 @@ class LargeKeys(Component):
                 self.searched = (partition + 1) / partitions
 
     async def _pace(self, chunk: Chunk) -> None:
-        await (self._streamer.rest(1, CHUNK_PAUSE_MS) if chunk.is_full else self._streamer.rest(0, 1))
+        await (self._streamer.throttle(1, CHUNK_PAUSE_MS) if chunk.is_full else self._streamer.throttle(0, 1))
 
     def _is_first_replica(self, partition: int, bucket: bytes) -> bool:
         own, all_replicas = self._ports.number, self._view.bucket(bucket).placements[partition].all_replicas

@@ -20,9 +20,9 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
 
-PATIENCE_MS: Final = 5_000.0
+MEMBER_WAIT_MS: Final = 5_000.0
 """How long after its start, or its first link, a node waits for members that may have hints for it."""
-LONG_PATIENCE_MS: Final = 40_000.0
+LONG_WAIT_MS: Final = 40_000.0
 """How long a starting node waits for its votes, and for members with DNS names, which Kubernetes caches for 30 s."""
 _CHECK_MS: Final = 500.0
 
@@ -66,7 +66,7 @@ class Readiness(Component):
         if self._is_cut_off():
             return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
         waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
-        if self._awaited and waited_ms < self._patience_ms():
+        if self._awaited and waited_ms < self._wait_ms():
             awaited = self._names(self._awaited)
             return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
         missed = self._missed_writes() if self._may_step_aside() else ""
@@ -75,10 +75,10 @@ class Readiness(Component):
         self._was_ready = self._was_ready or not missed
         return missed
 
-    def _patience_ms(self) -> float:
+    def _wait_ms(self) -> float:
         """After a restart, an outdated DNS entry can hide a running member. The next node must not stop meanwhile."""
         addresses = [member.peer_address for member in self._view.ring.members if member.number in self._awaited]
-        return LONG_PATIENCE_MS if not self._was_ready and any(map(_needs_dns, addresses)) else PATIENCE_MS
+        return LONG_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
 
     def _awaits_votes(self, waited_ms: float) -> bool:
         """True while a starting node cannot vote. The wait is bounded if the node can serve some keys anyway."""
@@ -87,7 +87,7 @@ class Readiness(Component):
         if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
         serves_nothing = self._view.bucket(DEFAULTS).serialised and not self._groups.takes_part()
-        return not self._read_only_mode.no_growth and (serves_nothing or waited_ms < LONG_PATIENCE_MS)
+        return not self._read_only_mode.no_growth and (serves_nothing or waited_ms < LONG_WAIT_MS)
 
     def _missed_writes(self) -> str:
         if not self._bootstrap.lacks_writes():
@@ -98,7 +98,7 @@ class Readiness(Component):
             return "this node is fetching the `conflicts=none` writes that it has missed"
         if self._bootstrap.partitions:
             return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
-        return f"{self._names(self._bootstrap.owing)} still delivers writes that this node has missed"
+        return f"{self._names(self._bootstrap.peers_with_hints)} still delivers writes that this node has missed"
 
     def _is_cut_off(self) -> bool:
         """True if, in every partition that this node coordinates, too few replicas are connected for a read with the

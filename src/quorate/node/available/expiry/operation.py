@@ -72,7 +72,7 @@ class ExpiryOperation:
             if not node.view.is_near(placement.read_replicas[0]):
                 return await Wait[ExpiryResult | Failure](partial(forward_expiry, node, request, self._left_ms()))
             lease = QuorumLease(self._grantor, key, EXPIRE)
-            await lease.acquired(self._left_ms())
+            await lease.wait_acquire(self._left_ms())
             result = node.load.put_failed(lease.refusal) if lease.refusal else await self._attempt(key, lease)
             lease.release()
             if result is not None:
@@ -118,7 +118,7 @@ class ExpiryOperation:
         placement, r = bucket.placement_of(key), bucket.properties.r_before_write
         # If this node is not a replica, its own answer comes only from hints. Require one more answer, unless it stands
         # in for an unreachable replica.
-        r += not (placement.coordinates or _stands_in(self._node, bucket, placement, r))
+        r += not (placement.coordinates or _acts_as_fallback(self._node, bucket, placement, r))
         if lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
         get = self._node.new_get(bucket, placement, key, r, self._left_ms())
@@ -146,7 +146,7 @@ class ExpiryOperation:
         node, body = self._node, encode_record(record)
         may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
         kept = may_store and placement.stores
-        as_hint = may_store and not kept and _stands_in(node, bucket, placement, bucket.w)
+        as_hint = may_store and not kept and _acts_as_fallback(node, bucket, placement, bucket.w)
         strict = bucket.is_strict(placement)
         plan = plan_put(node.peers, placement, strict) if as_hint else plan_record(node.peers, placement, strict, kept)
         lacking = plan.lacks(bucket.needed(bucket.w, placement))
@@ -177,7 +177,7 @@ class ExpiryOperation:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
 
-def _stands_in(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:
+def _acts_as_fallback(node: NodeContext, bucket: BucketView, placement: Placement, quorum: int) -> bool:
     """True if this node acts as a fallback, because fewer than `quorum` replicas can be reached."""
     is_allowed = placement.may_act_as_fallback and not bucket.is_strict(placement)
     return is_allowed and sum(map(node.peers.usable, placement.read_replicas)) < quorum

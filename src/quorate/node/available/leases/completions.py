@@ -99,5 +99,5 @@ class Completions:
         else:
             since_ms = node.ports.clock.monotonic_ms() - message.age_ms
             knows = storage.completions.complete_since_ms < since_ms
-            found = storage.completions.about(message.key, set(message.names), since_ms)
+            found = storage.completions.records_about(message.key, set(message.names), since_ms)
             reply(CompletionsReply(number, _OK if knows else _NOT_READY, found))

@@ -83,14 +83,14 @@ class FirstRegionSession:
         node, lease = self._node, self.lease
         self._ends_ms = node.ports.clock.monotonic_ms() + timeout_ms
         while True:
-            await lease.acquired(self._left_ms())
+            await lease.wait_acquire(self._left_ms())
             if not lease.is_held:
                 return lease.refusal or self.unreachable()
             placement, version = self._placement(), node.view.version
             if not placement.first_sides or placement.first_sides[0] == placement.read_replicas:
                 return None
             body = await self._read(placement.first_sides[0])
-            if body is not None and self._keep(body):
+            if body is not None and self._store_record(body):
                 return None
             if version == node.view.version or self._left_ms() <= 1:
                 lease.release()
@@ -102,7 +102,7 @@ class FirstRegionSession:
         self._stop_using()
         self._ends_ms = self._node.ports.clock.monotonic_ms() + timeout_ms
         is_stored = await self._write_back() and await self._store_completions()
-        if not (is_stored and lease.is_held and lease.meets_present_ring()):
+        if not (is_stored and lease.is_held and lease.overlaps_current_ring()):
             lease.release()
             return False
         lease.is_in_doubt = self.is_in_doubt
@@ -144,7 +144,7 @@ class FirstRegionSession:
         is_current = not isinstance(result, Failure) and get.version == node.view.version
         return get.merged if is_current and are_majorities([side], knowing) else None
 
-    def _keep(self, body: bytes) -> bool:
+    def _store_record(self, body: bytes) -> bool:
         node = self._node
         try:
             if body:
@@ -207,7 +207,7 @@ class FirstRegion:
         self._node = grantor.node
         self._waiting: dict[bytes, list[WaitingRequest]] = {}
 
-    def do(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
+    def submit(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
         self.add(key, WaitingRequest(self._node.parts, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
@@ -233,13 +233,13 @@ class FirstRegion:
                         refusal = session.unreachable(is_reset=True) if needs_advice else failure
                         one.answer(self._node.load.put_failed(refusal))
                 else:
-                    await self._use(key, session, clock.monotonic_ms() - began_ms >= RETRY_MS)
+                    await self._serve_in_session(key, session, clock.monotonic_ms() - began_ms >= RETRY_MS)
         except Exception:  # A bug must not block later commands for this key.
             del self._waiting[key]
             raise
         del self._waiting[key]
 
-    async def _use(self, key: bytes, session: FirstRegionSession, was_slow: bool) -> None:
+    async def _serve_in_session(self, key: bytes, session: FirstRegionSession, was_slow: bool) -> None:
         ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
         written: list[WaitingRequest] = []

@@ -17,13 +17,13 @@ from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.interface.store import KEEPS_CHANGING
-from quorate.node.available.leases.in_doubt import Prepared
+from quorate.node.available.leases.in_doubt import PreparedTake
 from quorate.node.available.leases.lease_rules import Refusal
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, region_replicas, take_replicas
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.values.crdt.taken_versions import Takings, completion_of
+from quorate.values.crdt.taken_versions import TakeTracker, completion_of
 from quorate.values.crdt.takes import CompletionRecord, Take
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import EXCHANGE
@@ -52,15 +52,15 @@ class Handover:
         self._lease = lease
         self._first = leases.first_region.sessions.get(key)
         self.prepares = Prepares(leases, key)
-        self._takings: Takings | None = None
+        self._takings: TakeTracker | None = None
         self._takes: dict[WaitingRequest, Take] = {}
-        self._vague: list[WaitingRequest] = []
+        self._vague_requests: list[WaitingRequest] = []
         self._has_left_out = False
         """True if a request was dropped from the write after its prepare may have been sent."""
 
     def reset(self) -> None:
         """Forget what the requests take, because the write is computed again."""
-        self._takings, self._takes, self._vague = None, {}, []
+        self._takings, self._takes, self._vague_requests = None, {}, []
 
     def begin(
         self,
@@ -72,13 +72,13 @@ class Handover:
         """Note the record before the requests are applied to `write`."""
         self._has_left_out = self.prepares.are_for_others(requests)
         if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
-            self._takings = Takings(
+            self._takings = TakeTracker(
                 write.event, record, incremental.spans if incremental and write.precomputed else None
             )
 
     def allows(self, requests: Sequence[WaitingRequest]) -> bool:
         """True if the write may be stored now. Otherwise `prepares` must be sent first."""
-        self._look(requests)
+        self._inspect_outcomes(requests)
         is_allowed = self.prepares.allow(requests, self._takes)
         if self._lease is not None:
             self._lease.is_in_doubt = self.prepares.are_unmet(())
@@ -86,7 +86,7 @@ class Handover:
 
     async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
         """Store any required completion records after the write. If that fails, those requests end as unknown."""
-        self._look(requests)
+        self._inspect_outcomes(requests)
         node, is_in_doubt = self._leases.node, self.prepares.are_unmet(requests)
         if self._lease is not None:
             self._lease.is_in_doubt = is_in_doubt
@@ -109,15 +109,15 @@ class Handover:
             for one in due:
                 one.outcome = OVERTAKEN
 
-    def _look(self, requests: Sequence[WaitingRequest]) -> None:
+    def _inspect_outcomes(self, requests: Sequence[WaitingRequest]) -> None:
         takings, self._takings = self._takings, None
         for one in requests:
             if takings is not None and type(one.outcome) is tuple:
                 self._takes[one], is_vague = takings.next(one.request.changes, one.outcome)
-                self._vague += [one] * is_vague
+                self._vague_requests += [one] * is_vague
 
     def _completion(self, one: WaitingRequest) -> CompletionRecord | None:
-        completion = completion_of(self._takes[one], one in self._vague) if one in self._takes else None
+        completion = completion_of(self._takes[one], one in self._vague_requests) if one in self._takes else None
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
@@ -155,7 +155,7 @@ class Prepares:
                 continue
             self._sent[origin_node] = taking
             is_here = origin_node.member == self._node.ports.number
-            if is_here and self._origin_nodes.accept(origin_node, Prepared(*taking, self._sides())):
+            if is_here and self._origin_nodes.accept(origin_node, PreparedTake(*taking, self._sides())):
                 self._accepted[origin_node] = taking
             else:
                 self._due[origin_node] = one, taking

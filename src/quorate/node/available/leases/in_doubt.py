@@ -33,13 +33,15 @@ _COMPLETION_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
 """Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
 missed one of the key's replica sets."""
-_LEFT: Final = Failure("unknown", "the client has disconnected, and the key may or may not have been deleted")
+_CLIENT_DISCONNECTED: Final = Failure(
+    "unknown", "the client has disconnected, and the key may or may not have been deleted"
+)
 
 HasLeft = Callable[[], bool]
 """Returns True once the client no longer waits for its reply."""
 
 
-class Prepared(NamedTuple):
+class PreparedTake(NamedTuple):
     """What the coordinator reports before a pop or GETDEL: the planned reply, and the versions that it will remove."""
 
     outcomes: tuple[Outcome, ...]
@@ -56,7 +58,7 @@ class Attempt:
     has_left: HasLeft
     since_ms: float
     ring: StagedRing
-    prepared: Prepared | None = None
+    prepared: PreparedTake | None = None
     """The latest prepare that this attempt has accepted."""
 
 
@@ -88,7 +90,7 @@ class InDoubtTake:
         ports, attempt = self._node.ports, 0
         while ports.clock.monotonic_ms() < self._attempt.since_ms + TAKE_IN_DOUBT_MS_MAX:
             if self._is_abandoned():
-                return _LEFT
+                return _CLIENT_DISCONNECTED
             attempt += 1
             token = ports.rng.below(2**53)
             try:

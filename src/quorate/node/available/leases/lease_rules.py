@@ -58,7 +58,7 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
 
 
-def barred_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
+def refused_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:
     """The counter GETSETs to drop from the write, because they lack a majority or the cross-region lease."""
     barred: list[WaitingRequest] = []
     for one in requests:

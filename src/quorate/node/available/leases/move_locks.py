@@ -74,7 +74,7 @@ ASK_AGAIN_MS: Final = 5
 _BUSY: Final = Failure(
     "overloaded", "another client is moving this key, or too many moves are in progress; try again", [], 10
 )
-_LAPSED: Final = Failure("caller", LOCK_LAPSED)
+_LOCK_EXPIRED: Final = Failure("caller", LOCK_LAPSED)
 _WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
 _YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
 _NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
@@ -148,7 +148,7 @@ class _Lock:
                 session.release()
                 return refusal
             session.use(False)
-        await lease.acquired(left_ms())
+        await lease.wait_acquire(left_ms())
         if lease.is_held or lease.refusal is not None or not self.is_source:
             return lease.refusal
         return no_majority_to_take(node, node.view.placement_of(self._key).read_replicas)
@@ -176,10 +176,10 @@ class MoveLocks:
         """Wrap `reply` so that a request that meets a lock is retried, and a release that finds no lock is sent to all
         replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
-            return self._asking_again(request, timeout_ms, reply)
+            return self._with_retries(request, timeout_ms, reply)
         return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
 
-    def _asking_again(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
+    def _with_retries(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
         """Wrap `reply` so that the request is retried as long as the coordinator answers `_WAIT`."""
         ports = self._node.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
@@ -237,7 +237,7 @@ class MoveLocks:
         if self.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
         if request.lock_token:
-            put.reply = self.holding(put.key, put.timeout_ms, put.reply)
+            put.reply = self.extend_during_write(put.key, put.timeout_ms, put.reply)
         return True
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
@@ -251,7 +251,7 @@ class MoveLocks:
                 reply(_NO)
             return True
         if request.lock_token and (lock is None or lock.token != request.lock_token):
-            reply(_LAPSED)
+            reply(_LOCK_EXPIRED)
             return True
         if lock is not None and not is_held and _conflicts(request, lock):
             if self._node.ports.clock.monotonic_ms() < lock.since_ms + lock.holds_ms:
@@ -263,7 +263,7 @@ class MoveLocks:
         self._grant(key, request, w, timeout_ms, reply)
         return True
 
-    def holding(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
+    def extend_during_write(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
         """Keep the key's lock from expiring during a write by its holder. Returns `reply`, wrapped to end that
         extension."""
         lock, clock = self._locks[key], self._node.ports.clock
@@ -300,7 +300,7 @@ class MoveLocks:
             elif refusal is not None:
                 self._drop(key)
                 reply(refusal)
-            elif result := self._granted(key, lock):
+            elif result := self._grant_reply(key, lock):
                 reply(result)
             else:
                 node.queues.do(key, behind, w, left_ms(), reply)
@@ -311,7 +311,7 @@ class MoveLocks:
         else:
             on_acquired(None)
 
-    def _granted(self, key: bytes, lock: _Lock) -> PutResult | None:
+    def _grant_reply(self, key: bytes, lock: _Lock) -> PutResult | None:
         """The reply to a lock request. None if it must first read the replicas, or wait for a running write."""
         if lock.is_source and key in self._node.queues.waiting:
             return None

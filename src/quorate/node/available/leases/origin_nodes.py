@@ -25,7 +25,7 @@ from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run
 from quorate.dynamo.requests import Outcome, PutReply, PutResult
 from quorate.node.available.leases.completions import Completions
-from quorate.node.available.leases.in_doubt import Attempt, HasLeft, InDoubtTake, Prepared
+from quorate.node.available.leases.in_doubt import Attempt, HasLeft, InDoubtTake, PreparedTake
 from quorate.node.available.leases.messages import TakePrepare, TakePrepareReply
 from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, Change
@@ -114,7 +114,7 @@ class OriginNodes:
             result = _UNRESOLVED
         if isinstance(result, Failure) and result.kind == "unknown":
             # A client that has closed only its sending side can still read this error.
-            return replace(result, taken=_taken(asked.changes, prepared.outcomes))
+            return replace(result, taken=_taken_data(asked.changes, prepared.outcomes))
         return result
 
     def _needs_prepare(self, request: PutRequest) -> bool:
@@ -128,7 +128,7 @@ class OriginNodes:
         """True if this node can learn the outcome of `request` without its coordinator."""
         return request.origin_node in self._attempts and takes_data(request.changes)
 
-    def accept(self, origin_node: OriginNode, prepared: Prepared) -> bool:
+    def accept(self, origin_node: OriginNode, prepared: PreparedTake) -> bool:
         """Accept a prepare. False if the client has its reply or has disconnected: nothing may be removed."""
         attempt = self._attempts.get(origin_node)
         if attempt is None or attempt.has_left():
@@ -145,12 +145,12 @@ class OriginNodes:
         accepted = [
             origin_node
             for (origin_node, outcomes), take in zip(message.takes, message.versions, strict=True)
-            if self.accept(origin_node, Prepared(outcomes, take, sides))
+            if self.accept(origin_node, PreparedTake(outcomes, take, sides))
         ]
         self._node.peers.send(member, TakePrepareReply(message.id, accepted))
 
 
-def _taken(changes: tuple[Change, ...], outcomes: tuple[Outcome, ...]) -> tuple[bytes, ...]:
+def _taken_data(changes: tuple[Change, ...], outcomes: tuple[Outcome, ...]) -> tuple[bytes, ...]:
     """The data for `Failure.taken`: the value, the members, or each member followed by its score."""
     if changes[0].action == EXCHANGE:
         return (outcomes[0],) if isinstance(outcomes[0], bytes) else ()

@@ -221,10 +221,10 @@ class QuorumLease:
         self._number = 0
         """The id of the request that the replicas have granted."""
         self._sides: Sides = ()
-        self._asked: list[int] = []
+        self._asked_members: list[int] = []
         self._awaited: list[int] = []
-        self._refusing: list[int] = []
-        self._granted: dict[int, int] = {}
+        self._refusing_members: list[int] = []
+        self._granted_digests: dict[int, int] = {}
         """The digest that each granting member has reported, or `NO_PREVIOUS`."""
 
     # Acquiring the lease.
@@ -234,12 +234,12 @@ class QuorumLease:
         held is released, and requested again for longer."""
         if self.is_held:
             self._least_ms = 2 * self._hold_ms
-        self._give_back(self._asked)
+        self._release_grants(self._asked_members)
         self._silent_rounds, self.refusal = 0, _TOO_SLOW
         self._wait(timeout_ms * 2 / 3, done)
         self._ask()
 
-    def acquired(self, timeout_ms: int) -> Wait[None]:
+    def wait_acquire(self, timeout_ms: int) -> Wait[None]:
         """The form of `acquire` that a coroutine can await."""
         return Wait(lambda resume: self.acquire(timeout_ms, partial(resume, None)))
 
@@ -272,14 +272,14 @@ class QuorumLease:
         self._time = node.storage.new_versions.time_after(self._after)
         self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
         self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
-        self._asked = members
+        self._asked_members = members
         message = LeaseAsk(
             self._id, self._hold_ms, self._version, self._key, self._mode, self._since_ms, self._until, self.is_target
         )
         self._awaited = [member for member in members if member == own or peers.send(member, message)]
         if own in members:
-            self._note(own, self._grantor.answer(own, message))
-        self._judge()
+            self._record_reply(own, self._grantor.answer(own, message))
+        self._check_majority()
 
     def _reachable(self, placement: Placement) -> list[int]:
         """The members to ask. Suspected members are included if the write would have to go to them."""
@@ -295,7 +295,7 @@ class QuorumLease:
         return [member for member in members if peers.connected(member)]
 
     def _open(self, members: list[int], remind_ms: float) -> int:
-        self._awaited, self._refusing, self._granted = list(members), [], {}
+        self._awaited, self._refusing_members, self._granted_digests = list(members), [], {}
         self._id = self._node.peers.requests.open(self, remind_ms)
         return self._id
 
@@ -306,39 +306,39 @@ class QuorumLease:
         peers.detector.on_answer(member, waited_ms)
         # Ignore a grant that arrives after the lease's duration: another holder may have come and gone.
         if self._is_ending or waited_ms < self._hold_ms:
-            self._note(member, message)
-            self._judge()
+            self._record_reply(member, message)
+            self._check_majority()
 
-    def _note(self, member: int, reply: LeaseReply) -> None:
+    def _record_reply(self, member: int, reply: LeaseReply) -> None:
         node, status = self._node, reply.status
         self._awaited.remove(member)
         if status in (_OK, _NOT_READY):
-            self._granted[member] = reply.digest if status == _OK else NO_PREVIOUS
+            self._granted_digests[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
                 self.needs_completions |= reply.needs_completions
                 node.storage.hybrid_clock.observe(reply.time, node.ports.clock.wall_ms())
         elif status != _REFUSED:
-            self._refusing.append(member)
+            self._refusing_members.append(member)
 
-    def _judge(self) -> None:
+    def _check_majority(self) -> None:
         if self._done is None:
             return
-        if are_majorities(self._sides, self._granted):
+        if are_majorities(self._sides, self._granted_digests):
             self.is_held, self.refusal = True, None
             self._finish()
-        elif not are_majorities(self._sides, [*self._granted, *self._awaited]):
+        elif not are_majorities(self._sides, [*self._granted_digests, *self._awaited]):
             self._fail_round()
         elif not self._is_ending and self._is_contended():
             peers = self._node.peers
             peers.requests.remind(self._id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited))
 
     def _is_contended(self) -> bool:
-        return are_majorities(self._sides, [*self._granted, *self._refusing])
+        return are_majorities(self._sides, [*self._granted_digests, *self._refusing_members])
 
     def on_disconnected(self, member: int) -> None:
         if member in self._awaited:
             self._awaited.remove(member)
-            self._judge()
+            self._check_majority()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         return [(member, self._asked_ms) for member in self._awaited]
@@ -362,11 +362,11 @@ class QuorumLease:
         if self._is_ending:
             self._finish()
             return
-        if self._is_contended() or (self._refusing and self._age_ms() < HOLD_MS and self._awaited):
+        if self._is_contended() or (self._refusing_members and self._age_ms() < HOLD_MS and self._awaited):
             self._silent_rounds, self.refusal = 0, _BUSY
         elif self._age_ms() >= HOLD_MS or self._ends_ms > self._node.ports.clock.monotonic_ms():
             self._silent_rounds += 1  # A round that the deadline cut short does not count.
-        self._give_back([member for member in self._asked if member not in self._refusing])
+        self._release_grants([member for member in self._asked_members if member not in self._refusing_members])
         self._ask_later()
 
     def _ask_later(self) -> None:
@@ -397,7 +397,7 @@ class QuorumLease:
     def agreed_digest(self, r: int) -> int:
         """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. More than
         two grants prove nothing, because the earliest may have been given before the last write."""
-        own, granted = self._node.ports.number, self._granted
+        own, granted = self._node.ports.number, self._granted_digests
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
         digest = self._grantor.digest_of(self._key)
@@ -410,11 +410,11 @@ class QuorumLease:
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
         return is_old or self._is_invalid or self._version != self._node.view.version
 
-    def meets_present_ring(self) -> bool:
+    def overlaps_current_ring(self) -> bool:
         """True if this lease still excludes others after a ring change: every majority of the current replicas includes
         a member that granted it."""
         present = self._replicas(self._node.view.placement_of(self._key))
-        return any(are_majorities([side], self._granted) for side in present)
+        return any(are_majorities([side], self._granted_digests) for side in present)
 
     def invalidate(self) -> None:
         self._is_invalid = True
@@ -445,21 +445,21 @@ class QuorumLease:
             self.release()
             done(True)
             return
-        granted = list(self._granted)
-        self._give_back([member for member in self._asked if member not in granted])
+        granted = list(self._granted_digests)
+        self._release_grants([member for member in self._asked_members if member not in granted])
         self._is_ending, self._asked_ms = True, node.ports.clock.monotonic_ms()
 
         def on_answered() -> None:
             lasted = self.is_held
-            self._give_back([])
+            self._release_grants([])
             done(lasted)
 
         self._wait(timeout_ms, on_answered)
         message = self._end_message(self._open(granted, timeout_ms))
         self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
         if own in granted:
-            self._note(own, self._grantor.end(own, message))
-        self._judge()
+            self._record_reply(own, self._grantor.end(own, message))
+        self._check_majority()
 
     def ended(self, timeout_ms: int) -> Wait[bool]:
         """The form of `end` that a coroutine can await."""
@@ -467,16 +467,16 @@ class QuorumLease:
 
     def release(self) -> None:
         """Give up the lease, or the wait for it, without checking that it was held throughout."""
-        self._give_back(self._asked)
+        self._release_grants(self._asked_members)
         self._finish()
 
     def _end_message(self, number: int) -> LeaseEnd:
         return LeaseEnd(number, self._number, self._node.storage.new_versions.time_after(0), self.is_in_doubt)
 
-    def _give_back(self, members: list[int]) -> None:
+    def _release_grants(self, members: list[int]) -> None:
         node = self._node
         node.peers.requests.close(self._id)
-        self.is_held, self._asked = False, []
+        self.is_held, self._asked_members = False, []
         if members:
             message = self._end_message(0)
             for member in members:

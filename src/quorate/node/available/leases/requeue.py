@@ -73,12 +73,12 @@ class Requeuer:
                 for write_replicas in placement.far:  # If this fails, anti-entropy delivers the record.
                     await self._send(key, body, write_replicas)
                 return True
-            if not self._may_go_on(began_ms):
+            if not self._has_time_left(began_ms):
                 break
             await pause(self._node.ports, _RETRY_MS)
         return False
 
-    def _may_go_on(self, began_ms: float) -> bool:
+    def _has_time_left(self, began_ms: float) -> bool:
         most_ms = limits.REQUEUE_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 

@@ -33,7 +33,7 @@ _TIME_SHARE: Final = 4
 """A wait takes at most a quarter of the time that the write has left."""
 
 
-class _Watched:
+class _WatchedCallback:
     """Wraps a put's callback so that it also calls `watchers`. Only puts that a write waits for are wrapped, so the
     others pay nothing."""
 
@@ -49,8 +49,8 @@ class _Watched:
                 watcher()
 
 
-def _watched(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _Watched:
-    watched = callback if isinstance(callback, _Watched) else _Watched(callback)
+def _add_watcher(callback: Callable[[Any], None], watcher: Callable[[], None]) -> _WatchedCallback:
+    watched = callback if isinstance(callback, _WatchedCallback) else _WatchedCallback(callback)
     watched.watchers.append(watcher)
     return watched
 
@@ -82,10 +82,10 @@ def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable
             then(None)
 
     for put in puts:
-        put.reply = _watched(put.reply, partial(end, 1))
+        put.reply = _add_watcher(put.reply, partial(end, 1))
         # A put that needs a second round calls `on_conflicts` instead of `reply`, so watch both.
         if isinstance(put, ElementPut) and put.on_conflicts is not None:
-            put.on_conflicts = _watched(put.on_conflicts, partial(end, 1))
+            put.on_conflicts = _add_watcher(put.on_conflicts, partial(end, 1))
     if puts:
         node.ports.scheduler.call_later(limit_ms, partial(end, left))
     else:

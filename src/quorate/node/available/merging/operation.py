@@ -104,8 +104,8 @@ class ElementOperation(PendingWrite):
         if not isinstance(plan, PutPlan):
             self._fail(plan)
             return False
-        is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._held)
-        self._unwitnessed = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
+        is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
+        self._unwitnessed_removals = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
         return not self._awaits_lease() and self._apply(bucket, placement, plan)
 
     def _targeted_without_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
@@ -131,7 +131,7 @@ class ElementOperation(PendingWrite):
             return False
         rules = rules_of(node, bucket, placement)
         try:
-            found = self._merged(node.coordinator.local_record(key, placement, plan), self._read_records)
+            found = self._merge_records(node.coordinator.local_record(key, placement, plan), self._read_records)
             if key in node.storage.arrivals.raced and (writers := self._open_put_writers(found[0])):
                 self._wait_for_puts(writers)
                 return False
@@ -139,16 +139,18 @@ class ElementOperation(PendingWrite):
                 then = partial(self.advance, self._after_pages)
                 precompute(node, self._pages, incremental, rules, self._requests[0], then)
                 return False
-            record, marker = self._completed(found, rules) if self._held else self._changed(found, rules, completes)
+            record, marker = (
+                self._completed(found, rules) if self._peer_records else self._changed(found, rules, completes)
+            )
         except Overloaded as error:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
             return False
         except (StorageError, CallerError) as error:
             return self._on_error(error)
-        if self._barred_resets:
-            self._drop_resets(self._barred_resets, placement)
+        if self._refused_resets:
+            self._drop_resets(self._refused_resets, placement)
             return True
-        if self._unwitnessed and has_read and (missing := self._missing_targets()):
+        if self._unwitnessed_removals and has_read and (missing := self._missing_targets()):
             self._refuse((missing, lacks_replica(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
@@ -163,7 +165,7 @@ class ElementOperation(PendingWrite):
         """Finish a write that changes nothing. Reply once `found` includes all acknowledged writes, and W nodes hold
         it."""
         record, marker, digest = found
-        if failure := Failure("unknown", MISSED) if self._held else self._read_failure:
+        if failure := Failure("unknown", MISSED) if self._peer_records else self._read_failure:
             self._fail(failure)
         elif not self._is_current:
             self._read(bucket, placement)
@@ -186,8 +188,8 @@ class ElementOperation(PendingWrite):
         records, bucket = self._node.storage.records, view.bucket_of(key)
         try:
             for body in bodies:
-                if self._held:
-                    self._held.append(record_of_peer(body))
+                if self._peer_records:
+                    self._peer_records.append(record_of_peer(body))
                 elif view.placement_of(key).coordinates:
                     records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except (StorageError, PeerError) as error:
@@ -214,7 +216,7 @@ class ElementOperation(PendingWrite):
             if not any(map(needs_lease, self._changes)):
                 return False
             lease = self._new_lease()
-        elif self._held or not lease.is_stale():
+        elif self._peer_records or not lease.is_stale():
             return False
         self._is_current, self._read_failure, self._replicated_digest = False, None, NO_PREVIOUS
         self._lacks_majority = False
@@ -240,7 +242,7 @@ class ElementOperation(PendingWrite):
     def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
         """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
         reachable. Otherwise they wait for the key's cross-region lease (`node.available.leases.first_region`)."""
-        node, self._barred_resets = self._node, None
+        node, self._refused_resets = self._node, None
         if self._lacks_majority:
             self._refuse(
                 (resets, node.load.put_failed(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
@@ -276,7 +278,7 @@ class ElementOperation(PendingWrite):
             select(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
             return False
         if isinstance(error, CallerError):
-            self._refuse((self._blamed(), Failure("caller", str(error))))
+            self._refuse((self._requests_to_fail(), Failure("caller", str(error))))
             return True
         self._node.storage.pages.restore(error)
         self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
@@ -300,13 +302,17 @@ class ElementOperation(PendingWrite):
         """Have W nodes store `record`. `replaced` is the digest of this node's current record."""
         needed, requests = self._majority(placement), self._requests
         w = max(self._w(), needed) if placement.sides else self._w()
-        previous = NO_PREVIOUS if self._held else replaced
+        previous = NO_PREVIOUS if self._peer_records else replaced
         put = put_of(self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put)
         put.push, put.element_coordinator = self._push, self._usual_coordinator
         self._ask_for_missed_writes(put)
-        witnessed = [one for one in requests if one not in self._unwitnessed] if self._unwitnessed else requests
-        put.require_witnesses([] if plan.strict or self._held else witnessed, needed)
-        if len(requests) == 1 and self._handover is None and not self._held:
+        witnessed = (
+            [one for one in requests if one not in self._unwitnessed_removals]
+            if self._unwitnessed_removals
+            else requests
+        )
+        put.require_witnesses([] if plan.strict or self._peer_records else witnessed, needed)
+        if len(requests) == 1 and self._handover is None and not self._peer_records:
             put.offer_early_result(requests[0])
         put.start(marker, replaced)
 
@@ -315,7 +321,7 @@ class ElementOperation(PendingWrite):
         racing puts matter, because they may be ordered before this write."""
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
-        elif self._first is not None and not self._held and self._may_follow_puts():
+        elif self._first is not None and not self._peer_records and self._may_follow_puts():
             self._first.has_read, operation.is_raced = True, self._is_raced
         else:
             return
@@ -354,12 +360,12 @@ class ElementOperation(PendingWrite):
         """Begin the second round: W nodes hold the write, but some have reported writes that this node had missed."""
         self._node.ports.count("cell_writes_in_two_rounds")
         try:
-            self._held = [record_of_peer(message.held) for message in conflicts]
+            self._peer_records = [record_of_peer(message.held) for message in conflicts]
         except PeerError as error:
             self._fail(Failure("unknown", f"{_STORED}: {error}"))
             return
         self._is_current = True
-        if writers := [one for held in self._held for one in self._missed_put_writers(held)]:
+        if writers := [one for held in self._peer_records for one in self._missed_put_writers(held)]:
             self._wait_for_puts(writers)
         else:
             self.advance()
@@ -390,7 +396,7 @@ class ElementOperation(PendingWrite):
             self._fail(Failure("unavailable", _RING_CHANGED))
         if self._requests and is_same_ring:
             try:
-                self._keep([get.merged] if get.merged else list(get.tally.bodies.values()), get)
+                self._merge_read_records([get.merged] if get.merged else list(get.tally.bodies.values()), get)
             except (StorageError, PeerError) as error:
                 self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
@@ -418,7 +424,7 @@ class ElementOperation(PendingWrite):
         if len(get.tally.answers) >= self._w() and not get.tally.behind(get.digest):
             self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
 
-    def _keep(self, bodies: list[bytes], get: GetOperation) -> None:
+    def _merge_read_records(self, bodies: list[bytes], get: GetOperation) -> None:
         """Merge the records that were read into this node's record. Raises `StorageError` or `PeerError`."""
         records = self._node.storage.records
         for body in filter(None, bodies):
@@ -448,7 +454,7 @@ class ElementOperation(PendingWrite):
         self._end(result)
 
     def _fail(self, failure: Failure) -> None:
-        if self._held and failure.kind != "unknown":
+        if self._peer_records and failure.kind != "unknown":
             failure = Failure("unknown", f"{_STORED}: {failure.message}", failure.missing)
         self._end(failure)
 

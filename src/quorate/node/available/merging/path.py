@@ -84,7 +84,7 @@ class MergingPath(Path):
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
             put.reply(lacks_replica(node, placement))
         elif placement.first_sides and takes_data(request.changes):
-            self.leases.first_region.do(put.key, request, put.w, put.timeout_ms, put.reply)
+            self.leases.first_region.submit(put.key, request, put.w, put.timeout_ms, put.reply)
         else:
             node.queues.do(put.key, request, put.w, put.timeout_ms, put.reply)
 

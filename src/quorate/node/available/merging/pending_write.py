@@ -20,7 +20,7 @@ from quorate.dynamo.versions.record import Record
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.leases.handover import Handover
 from quorate.node.available.leases.lease_rules import (
-    barred_resets,
+    refused_resets,
 )
 from quorate.node.available.leases.quorum_lease import QuorumLease
 from quorate.node.available.leases.service import Leases
@@ -69,7 +69,7 @@ class PendingWrite:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
         self._first: FirstEvent | None = None
         """The write as it was first sent, kept for a second round. None if no second round can correct it."""
-        self._held: list[Record] = []
+        self._peer_records: list[Record] = []
         """The records that other nodes held before the first round reached them. Empty until the second round."""
         self._is_current = False
         """True once this node has every write that was acknowledged before the operation began."""
@@ -88,13 +88,13 @@ class PendingWrite:
         """The digest of a record that W nodes are known to hold."""
         self._lacks_majority = False
         """True if the write continues without a lease, or without having read a majority."""
-        self._barred_resets: list[WaitingRequest] | None = None
+        self._refused_resets: list[WaitingRequest] | None = None
         """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
         lacks."""
-        self._unwitnessed: list[WaitingRequest] | None = None
+        self._unwitnessed_removals: list[WaitingRequest] | None = None
         """The removals that go on without enough replicas. Each must find its target here (`values.crdt.removals`)."""
 
-    def _merged(self, found: Previous, others: list[Record]) -> Previous:
+    def _merge_records(self, found: Previous, others: list[Record]) -> Previous:
         record, marker, digest = found
         for other in others:
             if record is None or not remembers(marker, record.clock, other.clock):
@@ -131,8 +131,8 @@ class PendingWrite:
             return None, marker
         if has_increments:
             placement = self._node.view.placement_of(self._key)
-            self._barred_resets = barred_resets(placement, self._requests, self._lacks_majority)
-        if self._barred_resets or (self._unwitnessed and self._missing_targets()):
+            self._refused_resets = refused_resets(placement, self._requests, self._lacks_majority)
+        if self._refused_resets or (self._unwitnessed_removals and self._missing_targets()):
             return None, marker
         if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
             return None, marker
@@ -144,10 +144,10 @@ class PendingWrite:
         return record, marker
 
     def _missing_targets(self) -> list[WaitingRequest]:
-        """The requests in `_unwitnessed` whose target only the unreachable replicas may hold."""
+        """The requests in `_unwitnessed_removals` whose target only the unreachable replicas may hold."""
         return [
             one
-            for one in self._unwitnessed or ()
+            for one in self._unwitnessed_removals or ()
             if isinstance(one.outcome, tuple) and misses_target(one.request.changes, one.outcome)
         ]
 
@@ -201,8 +201,8 @@ class PendingWrite:
             return None, 0
         view = self._node.view
         first.rivals = [member for member in view.other_numbers if not view.is_near(member)]
-        known = self._merged(found, [first.sent, *self._held])
-        records, part = [known[0] or first.sent, first.built_on, first.sent, *self._held], None
+        known = self._merge_records(found, [first.sent, *self._peer_records])
+        records, part = [known[0] or first.sent, first.built_on, first.sent, *self._peer_records], None
         shown = records
         if any(map(is_paged, records)):
             changes = [change for changes in self._changes for change in changes]
@@ -235,7 +235,7 @@ class PendingWrite:
     def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
         """Return a task that computes a very large write in short steps, or None if the write needs no further task.
         Raises `Overloaded`."""
-        if self._held or self._incremental_writes == PRECOMPUTATIONS_MAX:
+        if self._peer_records or self._incremental_writes == PRECOMPUTATIONS_MAX:
             return None
         node, pages, last = self._node, self._pages, self._pages.incremental
         record, marker, _ = found
@@ -254,7 +254,7 @@ class PendingWrite:
     def _open_put_writers(self, record: Record | None) -> list[int]:
         """The members to wait for, because they may still be coordinating a concurrent put
         (`node.available.merging.open_puts`)."""
-        if record is None or self._held or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
+        if record is None or self._peer_records or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
             return []
         if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
             return []
@@ -262,14 +262,14 @@ class PendingWrite:
         self._put_waits += 1
         return [member_of(actor) for actor in record.clock]
 
-    def _blamed(self) -> list[WaitingRequest]:
+    def _requests_to_fail(self) -> list[WaitingRequest]:
         """Choose the requests to fail when the combined write is refused, for example for resetting too many counters.
 
         Commands on the whole key, such as DEL, are chosen first, and increments last. The other requests try again.
         """
         resets = [one for one in self._requests if one.request.changes[0].action not in (ADD, RAISE)]
         resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
-        return resets if resets and not self._held else self._requests
+        return resets if resets and not self._peer_records else self._requests
 
     def _drop(self, requests: list[WaitingRequest]) -> None:
         self._requests = [one for one in self._requests if one not in requests]

@@ -52,7 +52,7 @@ class ElementPut(ExtendedPut):
     """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
     is_raced: Callable[[Conflict], bool] | None = None
     """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
-    _early: tuple[Forwarder, PutResult] | None = None
+    _early_result: tuple[Forwarder, PutResult] | None = None
     _may_be_answered = False
     """True while the forwarding node may have replied to its client."""
 
@@ -83,14 +83,14 @@ class ElementPut(ExtendedPut):
         is_stored_first = self.plan.own_replica == self.node.ports.number and not self.bucket.synced
         is_last = self.tally.needed == 2 and forwarder.member in self.plan.direct and not self.element_coordinator
         if is_plain and is_stored_first and is_last:
-            self._early = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
+            self._early_result = (forwarder, PutResult(self.result.context, self.result.siblings, request.outcome))
 
     def _send(self) -> None:
         if self.push is not None:
             for member in self.plan.targets:
                 self.node.ports.transport.send(member, self.push)
-        if self._early is not None and self._early[0].send_early(self.id, self._early[1]):
-            self._may_be_answered, self.element_coordinator = True, self._early[0].member
+        if self._early_result is not None and self._early_result[0].send_early(self.id, self._early_result[1]):
+            self._may_be_answered, self.element_coordinator = True, self._early_result[0].member
         super()._send()
 
     def _first_message(self) -> PeerMessage:
@@ -100,8 +100,8 @@ class ElementPut(ExtendedPut):
         return PartialWrite(self.id, self.timeout_ms, self.version, key, self.edits, self.flags, before, after)
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
-        if self._early is not None and member == self._early[0].member:
-            status = self._on_forwarder(self._early[0], status)
+        if self._early_result is not None and member == self._early_result[0].member:
+            status = self._on_forwarder(self._early_result[0], status)
         if self.is_raced is not None and status in (_CONFLICT, _UNCERTAIN):
             status = _CONFLICT if isinstance(message, Conflict) and self.is_raced(message) else _OK
         if status != _WANTS_WHOLE or not self.body:

@@ -70,9 +70,9 @@ class PagedPuts:
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
         if descends(replaced, record.clock) and not has_resets and not has_unread:
             return make(record)
-        return self._replacing(self._pages(key), record, found[1], replaced, context, make)
+        return self._remove_replaced_elements(self._pages(key), record, found[1], replaced, context, make)
 
-    def _replacing(
+    def _remove_replaced_elements(
         self,
         pages: PageSet,
         record: Record,
@@ -123,7 +123,7 @@ class PagedPuts:
         pages, fanout = self._pages(key), layout.fanout_of(paged[0])
         if reset is not None:
             here, sent = self._after(pages, here, reset), puts.with_members(sent, reset_trees.trees_in(sent.elements))
-        record, sent = _paged(pages, here, fanout), _paged(pages, sent, fanout)
+        record, sent = _with_pages(pages, here, fanout), _with_pages(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
         replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
         kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
@@ -138,14 +138,14 @@ class PagedPuts:
             return self._stored(pages, outcome, kept, reset_trees.synced_trees(record, sent, record.elements))
         redo = outcome
         replaced = record.clock if redo.keeps is None else redo.keeps
-        return self._replacing(
+        return self._remove_replaced_elements(
             pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
         )
 
     def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
         """`record` without the members that a merge with `reset` would remove, and with the `reset_trees` of both."""
         merged = self._store.synced(pages.key, record, reset)
-        members = puts.trees_of(_paged(pages, merged, layout.fanout_of(reset)))
+        members = puts.trees_of(_with_pages(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
         return puts.with_members(record, (*resets, *members))
 
@@ -160,7 +160,7 @@ class PagedPuts:
         return _with_record(made, record)
 
 
-def _paged(pages: PageSet, record: Record, fanout: int) -> Record:
+def _with_pages(pages: PageSet, record: Record, fanout: int) -> Record:
     others, trees = layout.split(pages, record.elements, fanout)
     return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
 

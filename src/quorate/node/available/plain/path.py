@@ -23,7 +23,7 @@ from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.available.plain.paged_puts import PagedPuts
 from quorate.node.available.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
 from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin_second_round
-from quorate.node.available.plain.rewrites import as_changes, converted, hiding_older
+from quorate.node.available.plain.rewrites import as_changes, convert_record, hiding_older
 from quorate.node.available.retries import repeat_reads, repeats
 from quorate.node.common.pages.incremental_writes import select
 from quorate.node.common.requests.admission import Admission, request_of
@@ -80,10 +80,10 @@ class PlainPath(Path):
             return False
         question = repeat_reads.question_before(node, put.placement, put.key, request, put.first_round)
         if question:
-            run(repeat_reads.unless_ended(node, question, put.timeout_ms), partial(self._go_on, put))
+            run(repeat_reads.unless_ended(node, question, put.timeout_ms), partial(self._continue_put, put))
         return bool(question)
 
-    def _go_on(self, put: PlainPut, left_ms: int | Failure) -> None:
+    def _continue_put(self, put: PlainPut, left_ms: int | Failure) -> None:
         if isinstance(left_ms, Failure):
             self.refuse(put, left_ms)
         else:
@@ -103,7 +103,9 @@ class PlainPath(Path):
         if first is None and _holds_elements(record) and _is_set_or_del(request):
             node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply, 0, True)
             return None
-        earlier = repeats.judge(node, placement, key, found, request, put.timeout_ms) if request.operation else None
+        earlier = (
+            repeats.earlier_outcome(node, placement, key, found, request, put.timeout_ms) if request.operation else None
+        )
         if earlier is None and first is None and request.context is not None:
             earlier = repeats.lacks_version(node, placement, key, record, request)
         if earlier is not None and isinstance(earlier, Failure):
@@ -116,7 +118,7 @@ class PlainPath(Path):
         if len(made[1]) > RECORD_BYTES_MAX and first is None:
             refuse_growth(record, made[1])
         if bucket.converting and not made[4] and not bucket.shows_one:
-            return made[0], converted(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
+            return made[0], convert_record(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
         if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
             return made[0], hiding_older(made[1]), made[2], made[3], made[4]
         return made
@@ -151,9 +153,9 @@ class PlainPath(Path):
         if replaces_all:
             flags |= FLAG_REPLACES_ALL if request.context is None else FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS
         if request.operation and placement.coordinates:
-            node.storage.recent.note(key, request.operation, request.value, request.delete)
+            node.storage.recent.record_write(key, request.operation, request.value, request.delete)
         if result.context.ended and placement.coordinates:
-            node.storage.deduplication.note(key, found[0], decode_record(body))
+            node.storage.deduplication.record_replaced(key, found[0], decode_record(body))
         witnesses = cast(PlainPut, put).witnesses if replaces_all else None
         uncertain, replaces_elements = replaces_all and node.bootstrap.may_lack_writes(key), _holds_elements(found[0])
         if witnesses is None and not uncertain and not replaces_elements:

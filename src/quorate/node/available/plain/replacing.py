@@ -69,7 +69,7 @@ class ReplacingPut(ExtendedPut):
     def _begin_second_round(self, body: bytes, left_ms: int) -> None:
         """Begin the second round once this node has the pages of the large collections that the put replaces."""
         node, sent, clock = self.node, decode_record(body), self.node.ports.clock
-        reported = joined(sent, [message.others for message in self.conflicts])
+        reported = merge_reports(sent, [message.others for message in self.conflicts])
         copies = [decode_record(message.held) for message in self.conflicts if message.held]
         ends_ms, waiting = clock.monotonic_ms() + left_ms, [self.reply]
 
@@ -94,7 +94,7 @@ class ReplacingPut(ExtendedPut):
         )
 
 
-def joined(sent: Record, reports: list[Context]) -> Context:
+def merge_reports(sent: Record, reports: list[Context]) -> Context:
     """Merge the replicas' reports of missed versions. If any report lists this put's id in `ended`, the result does
     too, even though that list is capped, because this cancels the second round."""
     reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.base.errors import Overloaded
 from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import HIDES_OLDER
-from quorate.values.conversion_rules import revives_elements, settled
+from quorate.values.conversion_rules import converted_record, revives_elements
 from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.expiry.strings import resolve_expiry
@@ -42,10 +42,10 @@ def hiding_older(body: bytes) -> bytes:
     return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body
 
 
-def converted(body: bytes, now_ms: int) -> bytes:
+def convert_record(body: bytes, now_ms: int) -> bytes:
     """Convert a put's record for the bucket's new `conflicts`; the background conversion may be past this key already.
     Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all replicas."""
-    record = settled(decode_record(body), "siblings", now_ms)
+    record = converted_record(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)
     return encode_record(record)

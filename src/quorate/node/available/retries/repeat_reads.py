@@ -28,7 +28,7 @@ from quorate.node.available.retries.repeats import is_repeat, is_within_call, ne
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.late_attempts import Question
 from quorate.replica.new_versions import FirstRound
-from quorate.replica.retries.deduplication import covered, may_have_dropped_since
+from quorate.replica.retries.deduplication import covered_entries, may_have_dropped_since
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.removals import overlap
 from quorate.values.pages.layout import may_be_paged
@@ -43,7 +43,7 @@ _INTERRUPTED: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the search for it was interrupted; retry later"
 )
 
-_Found = tuple[list[bytes], list[int]]
+_ReadOutcome = tuple[list[bytes], list[int]]
 """The records that were read, and the replicas whose answers were needed but did not arrive."""
 
 
@@ -59,7 +59,7 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Fa
     reads = [_read_near(node, put, read_ms)]
     if not optional or _lacks_version(node, key, request):
         reads += [_read_far(node, put, replicas) for replicas in placement.far]
-    found = await together([Wait[_Found](partial(run, read)) for read in reads])
+    found = await together([Wait[_ReadOutcome](partial(run, read)) for read in reads])
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([node.storage.pages.fetched(0, key, body) for body in paged])
     # Discard copies that took too long to fetch. The key may have been deleted and its tombstone purged since, and they
@@ -90,8 +90,8 @@ def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
     return record is None or not descends(record.clock, context.clock)
 
 
-async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _Found:
-    """Read the reachable replicas in this region. `repeats.judge` accounts for the unreachable ones."""
+async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:
+    """Read the reachable replicas in this region. `repeats.earlier_outcome` accounts for the unreachable ones."""
     usable = node.peers.usable
     r = min(put.bucket.properties.r_before_write, 1 + sum(map(usable, put.placement.other_read_replicas)))
     if r == 1:
@@ -103,7 +103,7 @@ async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _Found:
     return [get.merged] if get.merged else [], list(filter(usable, get.tally.awaited)) if too_few else []
 
 
-async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _Found:
+async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _ReadOutcome:
     """Read the replicas in another region, whose writes may not have arrived here yet."""
     peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))
@@ -150,7 +150,7 @@ async def unless_ended(node: NodeContext, question: Question, timeout_ms: int) -
     ends_ms = clock.monotonic_ms() + timeout_ms
     await node.late_attempts.ask(question, timeout_ms)
     try:
-        if covered(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
+        if covered_entries(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
             return Failure("unknown", FORGOTTEN)
     except StorageError:
         return _INTERRUPTED

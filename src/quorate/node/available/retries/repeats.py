@@ -61,7 +61,7 @@ def is_repeat(request: PutRequest) -> bool:
     return request.repeated and request.operation != 0 and request.age_ms != FIRST_ATTEMPT
 
 
-def judge(
+def earlier_outcome(
     node: NodeContext, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
     """The outcome of `request` if it was done before, or may have been. None if the put can go ahead."""
@@ -72,7 +72,7 @@ def judge(
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
         result = result_of_retry(unread(record, {} if seen is None else seen.clock), seen, None, key_hash(key))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
-    if record is not None and _stands_beside_elements(record, request):
+    if record is not None and _has_attempt_and_elements(record, request):
         return Failure("unknown", FORGOTTEN)
     if record is not None and has_lost(record, request.operation) and not _may_win_again(request):
         return Failure("unknown", FORGOTTEN)
@@ -128,7 +128,7 @@ def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, co
     return 0 < node.rings.left_none_ms >= written_ms
 
 
-def _stands_beside_elements(record: Record, request: PutRequest) -> bool:
+def _has_attempt_and_elements(record: Record, request: PutRequest) -> bool:
     """True if `record` holds an earlier attempt at `request`, and elements that a retry would remove."""
     if request.context is not None or not has_names(record.elements) or has_ended(record, request.operation):
         return False

@@ -145,10 +145,10 @@ class LiveBuckets(Component):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]
         for one in ended:
-            one.reply = partial(self._again, one.request, one.reply)
+            one.reply = partial(self._retry_if_refused, one.request, one.reply)
         return bool(ended)
 
-    def _again(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
+    def _retry_if_refused(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
         if not is_refusal(result):
             reply(result)
         elif isinstance(request, GetRequest):

@@ -47,7 +47,7 @@ class LoneWrites(Component):
         self._clock = node.ports.clock
         self._spans = node.storage.lone_spans
         self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
-        self._is_alone = False
+        self._has_stopped_waiting = False
         """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
         self._waiting: list[_Waiting] = []
         self.on_lone_write: Callable[[], None] = lambda: None
@@ -86,14 +86,14 @@ class LoneWrites(Component):
         self.renew()
         if now_ms < self._contact_until_ms:
             return False
-        if not self._is_alone and len(self._waiting) < WAITING_MAX and self.to_ask():
+        if not self._has_stopped_waiting and len(self._waiting) < WAITING_MAX and self.to_ask():
             self._waiting.append(_Waiting(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
-            give_up = partial(self._give_up, self._waiting)
+            give_up = partial(self._stop_waiting, self._waiting)
             self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
             return True
-        self._give_up(self._waiting)
+        self._stop_waiting(self._waiting)
         try:
-            self._spans.note()
+            self._spans.record_write()
         except Overloaded as error:
             reply(self._node.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
             return True
@@ -103,7 +103,7 @@ class LoneWrites(Component):
     def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:
         if reply is None:
             if self._waiting and not self.to_ask():
-                self._give_up(self._waiting)
+                self._stop_waiting(self._waiting)
         elif reply.changed <= self._view.bucket_epochs.changed:
             self._on_contact(asked_ms)
         else:
@@ -115,12 +115,12 @@ class LoneWrites(Component):
         self._contact_until_ms = max(self._contact_until_ms, asked_ms + CONTACT_MS)
         self._renew_ms = self._contact_until_ms - CONTACT_MS / 2
         if self.has_contact():
-            self._is_alone = False
+            self._has_stopped_waiting = False
             self._start_waiting()
 
-    def _give_up(self, waiting: list[_Waiting]) -> None:
+    def _stop_waiting(self, waiting: list[_Waiting]) -> None:
         if waiting is self._waiting and not self.has_contact():
-            self._is_alone = True
+            self._has_stopped_waiting = True
             self._start_waiting()
 
     def _start_waiting(self) -> None:

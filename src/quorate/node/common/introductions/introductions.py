@@ -47,7 +47,7 @@ class Introductions(Component):
         self._round_of[member] = self._rounds
         run(self._introduce(member, self._rounds))
 
-    def again(self) -> None:
+    def reintroduce(self) -> None:
         """Repeat the introduction to all connected members, because this node's `StoreState` has changed."""
         for member in self._view.other_numbers:
             if self._ports.transport.connected(member):
@@ -57,7 +57,7 @@ class Introductions(Component):
         self._round_of.pop(member, None)
 
     def on_introduction(self, member: int, message: Introduction) -> None:
-        self._judge(member, message.state)
+        self._notify_state(member, message.state)
         self._ports.transport.send(member, IntroductionReply(message.id, self._state()))
 
     async def _introduce(self, member: int, number: int) -> None:
@@ -70,11 +70,11 @@ class Introductions(Component):
                 timeout_ms = min(2 * timeout_ms, TIMEOUT_MAX_MS)
             elif self._round_of.get(member) == number:
                 del self._round_of[member]
-                self._judge(member, reply.state)
+                self._notify_state(member, reply.state)
                 self._on_introduced(member)
                 self._peers.detector.on_answer(member, clock.monotonic_ms() - asked_ms)
 
-    def _judge(self, member: int, state: StoreState) -> None:
+    def _notify_state(self, member: int, state: StoreState) -> None:
         self._peers.clocks.on_time(member, state.wall_ms)
         for judge in self.on_state:
             judge(member, state)

@@ -42,12 +42,12 @@ from quorate.values.pages.selections import LongSelection
 
 log: Final = logging.getLogger(__name__)
 
-_GONE: Final = Failure(
+_PAGES_REMOVED: Final = Failure(
     "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
 )
-_PATIENT_MISSES: Final = 3
+_MISSES_BEFORE_PREFETCH: Final = 3
 """Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
-_PATIENT_DISK_MISSES: Final = 16
+_DISK_MISSES_BEFORE_PREFETCH: Final = 16
 """The same for cold pages. An ordinary command meets one on each level of each of its trees."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
@@ -260,7 +260,7 @@ class PageTransfer(Component):
     async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
         """Warm the pages `ids`. True if this node stores their tree, so that they were only cold."""
         try:
-            wanted = [*ids, *_neighbours(pages, ids, _PATIENT_DISK_MISSES)]
+            wanted = [*ids, *_neighbours(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
             await Wait[bool](partial(self._storage.cold_pages.warm, pages, wanted))
             return pages.find(ids[0]) is not None
         except StorageError:
@@ -272,8 +272,8 @@ class PageTransfer(Component):
             return None
         sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
-        ends = len(ids) == 1 and pages.misses <= _PATIENT_MISSES
-        wanted = [*ids, *_neighbours(pages, ids, _PATIENT_MISSES)]
+        ends = len(ids) == 1 and pages.misses <= _MISSES_BEFORE_PREFETCH
+        wanted = [*ids, *_neighbours(pages, ids, _MISSES_BEFORE_PREFETCH)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
             batch = wanted[:PAGES_ASKED_MAX]
             found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
@@ -285,11 +285,11 @@ class PageTransfer(Component):
                     pages.fetched_bytes += len(encoded)
                     self._store.remember(page, encoded, rows)
             except msgspec.DecodeError:
-                return _GONE
+                return _PAGES_REMOVED
             wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]
         if all(page in pages.fetched for page in ids):
             return None
-        return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _GONE
+        return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _PAGES_REMOVED
 
 
 def _neighbours(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:

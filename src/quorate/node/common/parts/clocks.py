@@ -50,7 +50,7 @@ class Clocks:
         self._epochs_ms.pop(member, None)
 
     def _check(self) -> float:
-        wrong, self.notice = self._judge()
+        wrong, self.notice = self._clock_problems()
         if wrong and not self._view.wrong_clock:
             log.error("not serving: %s", wrong)
         elif self._view.wrong_clock and not wrong:
@@ -58,7 +58,7 @@ class Clocks:
         self._view.set_wrong_clock(wrong)
         return self._ports.options.clock_check_interval_ms
 
-    def _judge(self) -> tuple[str, str]:
+    def _clock_problems(self) -> tuple[str, str]:
         """Return (error, warning), each of which may be empty.
 
         The error says that this node's clock is wrong. The warning says that clocks differ, but no majority shows which

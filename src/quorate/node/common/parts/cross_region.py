@@ -47,7 +47,18 @@ Done = Callable[[bool], None]
 class _Copy:
     """One record on its way to one region."""
 
-    __slots__ = ("_far", "_others", "body", "done", "flags", "id", "key", "replica", "sent_ms", "write_replicas")
+    __slots__ = (
+        "_far",
+        "_other_replicas",
+        "body",
+        "done",
+        "flags",
+        "id",
+        "key",
+        "replica",
+        "sent_ms",
+        "write_replicas",
+    )
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply,)
 
     def __init__(
@@ -63,7 +74,7 @@ class _Copy:
         """`replica` is the first of the region's `write_replicas` to ask."""
         self._far = far
         self.replica, self.write_replicas = replica, write_replicas
-        self._others = [other for other in write_replicas if other != replica]
+        self._other_replicas = [other for other in write_replicas if other != replica]
         self.key, self.body, self.flags = key, body, flags
         self.done = done
         self.sent_ms = far.ports.clock.monotonic_ms()
@@ -77,8 +88,8 @@ class _Copy:
             self._ask_next()
 
     def _ask_next(self) -> None:
-        while self._others:
-            other = self._others.pop(0)
+        while self._other_replicas:
+            other = self._other_replicas.pop(0)
             if self._far.peers.usable(other):
                 self.replica = other
                 self.ask()
@@ -222,9 +233,9 @@ class CrossRegionReplication:
             return
         if self._storage.pages.defers(member, message, age_ms, message.key, message.body):
             return
-        passed_on = _PassedOn(self, member, message, bucket, placement)
+        passed_on = _RelayedWrite(self, member, message, bucket, placement)
         try:
-            self._storage.merge(message.key, message.body, bucket, _PassedOn.on_committed, passed_on)
+            self._storage.merge(message.key, message.body, bucket, _RelayedWrite.on_committed, passed_on)
         except StorageError:
             passed_on.on_committed(False)
             return
@@ -238,10 +249,10 @@ def _is_stored(found: Answers) -> bool:
     return any(one.status == Status.OK for one in found.values())
 
 
-class _PassedOn:
+class _RelayedWrite:
     """A record of another region, on its way to the replicas of this one."""
 
-    __slots__ = ("_awaited", "_committed", "_far", "_holders", "_needed", "_origin", "flags", "id", "message")
+    __slots__ = ("_awaited", "_committed", "_far", "_holders", "_origin", "_required_acks", "flags", "id", "message")
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
 
@@ -260,7 +271,7 @@ class _PassedOn:
         needed = bucket.needed(bucket.w, placement)
         if message.flags & FLAG_MAJORITY:
             needed = tuple([majority(len(side)) for side in sides])
-        self._needed = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
+        self._required_acks = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
         """(replicas, acknowledgements needed from them). A moving partition has two pairs: its old and its new
         replicas."""
         self._committed: bool | None = None
@@ -272,30 +283,30 @@ class _PassedOn:
         write = Write(self.id, NEAR_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
         for replica in self._awaited.copy():
             if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
-                self._answered(replica, False)
-        self._look()
+                self._on_replica_answer(replica, False)
+        self._acknowledge_if_ready()
 
     def on_committed(self, durable: bool) -> None:
         """Handle the end of the local write. If `durable`, this node counts as a replica that has the record."""
         self._committed = durable
         if durable:
             self._holders.append(self._far.ports.number)
-        self._look()
+        self._acknowledge_if_ready()
 
     def on_reply(self, member: int, message: WriteReply | Conflict) -> None:
         if member in self._awaited:
-            self._answered(member, message.status == Status.OK)
-            self._look()
+            self._on_replica_answer(member, message.status == Status.OK)
+            self._acknowledge_if_ready()
 
     def on_disconnected(self, member: int) -> None:
         if member in self._awaited:
-            self._answered(member, False)
-            self._look()
+            self._on_replica_answer(member, False)
+            self._acknowledge_if_ready()
 
     def on_time(self) -> None:
         for replica in self._awaited.copy():
-            self._answered(replica, False)
-        self._look()
+            self._on_replica_answer(replica, False)
+        self._acknowledge_if_ready()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         return ()
@@ -303,21 +314,21 @@ class _PassedOn:
     def on_silent(self, member: int) -> None:
         pass
 
-    def _answered(self, replica: int, stored: bool) -> None:
+    def _on_replica_answer(self, replica: int, stored: bool) -> None:
         self._awaited.remove(replica)
         if stored:
             self._holders.append(replica)
         else:
             self._far.keep_hint(replica, self.message.key, self.message.body, self.flags)
 
-    def _is_on_enough(self) -> bool:
-        return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._needed)
+    def _has_enough_replicas(self) -> bool:
+        return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._required_acks)
 
-    def _look(self) -> None:
+    def _acknowledge_if_ready(self) -> None:
         """Acknowledge once enough replicas have the record (hints do not count), or refuse if that cannot happen."""
         if self._committed is None:
             return
-        enough = self._committed and not self._far.read_only_mode.reason and self._is_on_enough()
+        enough = self._committed and not self._far.read_only_mode.reason and self._has_enough_replicas()
         if self._origin and (enough or not self._awaited or not self._committed):
             status = Status.OK if enough else Status.FENCED
             self._far.ports.transport.send(self._origin, WriteReply(self.message.id, status))

@@ -29,7 +29,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import admission, pause
 from quorate.node.common.parts.messages import BacklogAsk
 from quorate.node.common.parts.peers import NodePeers
-from quorate.replica.retries.deduplication import attempts_in_doubt, covered
+from quorate.replica.retries.deduplication import attempts_in_doubt, covered_entries
 from quorate.replica.retries.deduplication_store import ENTRY_ROWS
 from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.replica.storage import NodeStorage
@@ -76,7 +76,7 @@ class LateAttempts:
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._answered: dict[bytes, tuple[Question, set[int]]] = {}
+        self._answers_by_key: dict[bytes, tuple[Question, set[int]]] = {}
         """For each storage key, the last question about it and the members that have answered."""
         self._has_new_keys = self._was_clear = False
         self._missing_at_pass: list[int] = []
@@ -106,15 +106,15 @@ class LateAttempts:
         a member was lost, because nothing else can make them late.
         """
         attempts = attempts_in_doubt(record)
-        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_apart()):
+        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_partitioned()):
             return False
-        return any(map(self._peers.usable, self._unasked(question_about(key, record))))
+        return any(map(self._peers.usable, self._unasked_members(question_about(key, record))))
 
     async def ask(self, question: Question, left_ms: float) -> bool:
         """Ask the members, and store the entries that they return. Waits at most half of `left_ms`. True if all
         answered."""
         key, peers = question.key, self._peers
-        members = [one for one in self._unasked(question) if peers.usable(one)]
+        members = [one for one in self._unasked_members(question) if peers.usable(one)]
         work_ms = min(DEDUPLICATION_WAIT_MS, max(1, left_ms / 2) - peers.patience_ms(members))
         replies = await answers(
             peers, members, lambda number: DeduplicationAsk(number, key, question.operations), work_ms
@@ -123,14 +123,14 @@ class LateAttempts:
             return False
         answered = self._members_that_answered(question)
         for member, reply in replies.items():
-            if entries := covered(reply.entries, question.clock):
+            if entries := covered_entries(reply.entries, question.clock):
                 self._storage.deduplication.add(key, entries)
             if reply.status == Status.OK:
                 answered.add(member)
-        if len(self._answered) >= DEDUPLICATION_ANSWERS_MAX:
-            self._answered.clear()
+        if len(self._answers_by_key) >= DEDUPLICATION_ANSWERS_MAX:
+            self._answers_by_key.clear()
         if question.dots:
-            self._answered[key] = (question, answered)
+            self._answers_by_key[key] = (question, answered)
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
@@ -147,20 +147,20 @@ class LateAttempts:
         return record, not left or (is_complete and set(left) <= set(question.operations))
 
     def _members_that_answered(self, question: Question) -> set[int]:
-        last = self._answered.get(question.key)
+        last = self._answers_by_key.get(question.key)
         # After a disk failure, the entries that members sent may not be stored, so ask them again.
         if last is None or self._read_only_mode.broken:
             return set()
         return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
 
-    def _unasked(self, question: Question) -> Sequence[int]:
+    def _unasked_members(self, question: Question) -> Sequence[int]:
         answered = self._members_that_answered(question)
         return [member for member in self._view.other_numbers if member not in answered]
 
     def _missing(self) -> list[int]:
         return [member for member in self._view.other_numbers if not self._peers.usable(member)]
 
-    def _was_apart(self) -> bool:
+    def _was_partitioned(self) -> bool:
         return bool(self._missing()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
 
     def _on_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
@@ -245,7 +245,7 @@ class LateAttempts:
         """True if this node may hold an attempt that has not yet been merged with the writes that replaced it."""
         old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
         has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
-        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_apart()
+        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_partitioned()
 
     def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
         self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))

@@ -106,14 +106,14 @@ class RoundTrips:
         return draw_from(self.rests, -half_ms), draw_from(self.ages, half_ms)
 
 
-def joined(parts: Iterable[RoundTrips]) -> RoundTrips:
+def merge_round_trips(parts: Iterable[RoundTrips]) -> RoundTrips:
     whole = RoundTrips()
     for round_trips in parts:
         whole.merge(round_trips)
     return whole
 
 
-class Measured(NamedTuple):
+class LatencySummary(NamedTuple):
     writes: dict[int, RoundTrips]
     """The round trips of writes, for each peer that was passed to `OneWayLatencies.measured`."""
     reads: dict[int, RoundTrips]
@@ -144,7 +144,7 @@ class OneWayLatencies:
             round_trips = by_peer[peer] = RoundTrips()
         round_trips.add(round_trip_ms, age_ms)
 
-    def measured(self, now_ms: float, peers: Sequence[int]) -> Measured:
+    def measured(self, now_ms: float, peers: Sequence[int]) -> LatencySummary:
         """Summarise the current and the previous window. The result has histograms only for `peers`, but its counts
         cover all peers."""
         if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
@@ -156,8 +156,8 @@ class OneWayLatencies:
         by_peer = []
         for kind in (False, True):
             known = {peer: [both[kind][peer] for both in windows if peer in both[kind]] for peer in peers}
-            by_peer.append({peer: joined(found) for peer, found in known.items() if found})
-        return Measured(by_peer[0], by_peer[1], counts[0], counts[1], now_ms - self._before_ms)
+            by_peer.append({peer: merge_round_trips(found) for peer, found in known.items() if found})
+        return LatencySummary(by_peer[0], by_peer[1], counts[0], counts[1], now_ms - self._before_ms)
 
     def _next_window(self, now_ms: float) -> None:
         """Begin a new window. The current one is kept as the previous, unless it is too old."""

@@ -24,7 +24,7 @@ class NodePeers(Peers):
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
         self._unusable_ms = 0.0
         self._apart_since_ms = 0
-        self._lost: set[int] = set()
+        self._disconnected_members: set[int] = set()
         """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
         self._suspected: set[int] = set()
         """The members that the failure detector suspects, and whose loss has already been recorded in
@@ -56,7 +56,7 @@ class NodePeers(Peers):
                 if self.connected(member):
                     self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         if (self.disconnected or suspects) and not all(map(self.usable, members)):
-            self._note_apart()
+            self._record_lost_contact()
             if new := [member for member in members if member in suspects and member not in self._suspected]:
                 self._suspected.update(new)
                 self._note_loss(new)
@@ -66,13 +66,13 @@ class NodePeers(Peers):
 
     def on_restarted(self) -> None:
         """Assume that every other member may hold writes that this node missed while it was down."""
-        self._lost.update(self._view.other_numbers)
+        self._disconnected_members.update(self._view.other_numbers)
 
     def on_connected(self, member: int) -> None:
         super().on_connected(member)
-        if member in self._lost:
-            self._lost.remove(member)
-            self._note_apart()
+        if member in self._disconnected_members:
+            self._disconnected_members.remove(member)
+            self._record_lost_contact()
         self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         self._on_contact_changed()
 
@@ -81,8 +81,8 @@ class NodePeers(Peers):
         if member in self._view.names and self.connected(member):
             super().on_disconnected(member, now_ms)
             self._on_contact_changed()
-            self._lost.add(member)
-            self._note_apart()
+            self._disconnected_members.add(member)
+            self._record_lost_contact()
             self._note_loss([member])
 
     def on_round_trip(self, member: int, is_read: bool, waited_ms: float, weight: int, now_ms: float) -> None:
@@ -96,7 +96,7 @@ class NodePeers(Peers):
     def _on_contact_changed(self) -> None:
         self.contact_changed_ms, self.steady_since = self._ports.clock.wall_ms(), 0
 
-    def _note_apart(self) -> None:
+    def _record_lost_contact(self) -> None:
         clock = self._ports.clock
         self._unusable_ms = clock.monotonic_ms()
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()

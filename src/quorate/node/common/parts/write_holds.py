@@ -23,7 +23,9 @@ HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024
 WAITING_BYTES_MAX: Final = 64 * MIB
 WAIT_MS_MAX: Final = 20_000
-_HELD: Final = Failure("unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000)
+_RESTORE_RUNNING: Final = Failure(
+    "unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000
+)
 _BEHIND: Final = Failure("overloaded", "this node's disk cannot keep up with the writes", [], 100)
 _DISK: Final = b":"
 """The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
@@ -83,7 +85,7 @@ class WriteHolds:
     def refusal(self, bucket: bytes) -> Failure | None:
         self._expire()
         if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
-            return _HELD
+            return _RESTORE_RUNNING
         return _BEHIND if _DISK in self.until_ms else None
 
     def holds_any(self, buckets: Sequence[bytes]) -> bool:

@@ -115,4 +115,4 @@ class ExtendedGet(GetOperation):
     def _on_retries_checked(self, is_complete: bool) -> None:
         self._is_checking = False
         if not self.answered:
-            self._act(self.tally.verdict())
+            self._apply_verdict(self.tally.verdict())

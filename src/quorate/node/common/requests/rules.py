@@ -16,7 +16,7 @@ def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rul
     rules = Rules(bucket.ttl_ms)
     rules.apart_since_ms = peers.apart_since_ms(placement.all_replicas, EXPIRED_KEPT_MS)
     if rules.apart_since_ms:
-        rules.losses = partial(peers.losses.affecting, placement.all_replicas, node.ports.clock.monotonic_ms())
+        rules.losses = partial(peers.losses.losses_affecting, placement.all_replicas, node.ports.clock.monotonic_ms())
     rules.misses_member = bool(peers.disconnected or peers.detector.suspects)
     rules.has_other_regions, rules.lost_contact_ms = bool(placement.far), peers.lost_contact_ms
     rules.last_write_wins, rules.contact_changed_ms = bucket.last_write_wins, peers.contact_changed_ms

@@ -16,7 +16,7 @@ from quorate.metadata.paxos.protocol import majority
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 
-PATIENCE_MS: Final = 3_000
+CONFIRM_TIMEOUT_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500
 BRIEF_TIMEOUT_MS: Final = 200
 ASKED_MAX: Final = 10
@@ -51,7 +51,7 @@ async def confirm_ring(node: NodeContext) -> Failure | None:
     if not view.serves:
         return Failure("unavailable", rings.why_not_serving)
     voters, first = rings.chain.ring.voters, view.version
-    ends_ms = ports.clock.monotonic_ms() + PATIENCE_MS + peers.patience_ms(view.other_numbers)
+    ends_ms = ports.clock.monotonic_ms() + CONFIRM_TIMEOUT_MS + peers.patience_ms(view.other_numbers)
     versions = {ports.number: first} if ports.number in voters else {}
     """The ring version of each voter that has answered with version `first` or later."""
     while len(versions) < majority(voters) or view.version < max(versions.values()):

@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.plain_text import shell_word
-from quorate.metadata.contents import ClusterMetadata, Fate, fate_of, following, of_value
+from quorate.metadata.contents import ClusterMetadata, ProposalOutcome, encode_successor, of_value, proposal_outcome
 from quorate.metadata.paxos.proposer import (
     ATTEMPT_TIMEOUT_MS,
     ATTEMPTS_MAX,
@@ -93,14 +93,14 @@ class RingDecisions(Component):
         self._current: _Request | None = None
         self._proposer: Proposer | None = None
         self._attempt = 0
-        self._unfinished: RingValue | None = None
+        self._undecided_ring: RingValue | None = None
         self._unfinished_since_ms = 0.0
         node.ports.tasks.add("unfinished-ring-votes", self._tick, CHECK_INTERVAL_MS)
 
     # --- proposing ---
 
     @property
-    def deciding(self) -> bool:
+    def is_deciding(self) -> bool:
         return self._current is not None
 
     def decide(self, change: Change, done: Decided, awaits_vote: bool = False) -> None:
@@ -138,7 +138,7 @@ class RingDecisions(Component):
     async def force(self, metadata: ClusterMetadata) -> Failure | None:
         """Adopt and announce `metadata` without a vote, on an operator's order. Raises `CallerError`."""
         base = self._chain.ring
-        held = self._chain.force(following(base, metadata, base.forced + 1))
+        held = self._chain.force(encode_successor(base, metadata, base.forced + 1))
         log.warning("ring version %d is forced by an operator, without a majority", metadata.ring.version)
         if not await Wait[bool](lambda end: self._rings.make_durable(held, lambda _: end(True), lambda: end(False))):
             return self._disk_failure(sent=False)
@@ -148,7 +148,7 @@ class RingDecisions(Component):
     def _next(self) -> None:
         if self._current is None and self._waiting:
             self._current = self._waiting.popleft()
-            self._try(self._current)
+            self._attempt_change(self._current)
 
     def _finish(self, failure: Failure | None) -> None:
         request, self._current, self._proposer = self._current, None, None
@@ -156,44 +156,44 @@ class RingDecisions(Component):
         self._ports.scheduler.call_soon(self._next)
         request.done(failure)
 
-    def _try(self, request: _Request) -> None:
+    def _attempt_change(self, request: _Request) -> None:
         """Make one more attempt at the current change, based on the newest ring."""
         base = self._chain.ring
         before = of_value(base)
-        fate = fate_of(request.proposed, base, before)
-        if request.decided or fate is Fate.DECIDED:
+        fate = proposal_outcome(request.proposed, base, before)
+        if request.decided or fate is ProposalOutcome.DECIDED:
             request.decided = True
-            self._keep(request, base)
+            self._succeed_once_stored(request, base)
             return
-        if fate is Fate.UNKNOWN and request.sent:
+        if fate is ProposalOutcome.UNKNOWN and request.sent:
             self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
             return
         if self._read_only_mode.reason and not self._view.serves:
-            self._give_up(
+            self._fail_change(
                 request, base, Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}")
             )
             return
         try:
             after = request.change(before)
             check_succession(before, after)
-            request.proposed = following(base, after, base.forced)
+            request.proposed = encode_successor(base, after, base.forced)
             held = self._chain.begin(request.proposed, request.highest)
         except CallerError as error:
-            self._give_up(request, base, Failure("caller", str(error)))
+            self._fail_change(request, base, Failure("caller", str(error)))
             return
         except Unavailable as error:
             if request.awaits_vote and self._votes_soon() and request.attempts + 1 < ATTEMPTS_MAX:
                 request.attempts += 1
                 self._retry(request)
             else:
-                self._give_up(request, base, Failure("unavailable", f"{error}{self._if_no_node_votes()}"))
+                self._fail_change(request, base, Failure("unavailable", f"{error}{self._if_no_node_votes()}"))
             return
-        attempt = self._timed(request)
+        attempt = self._start_attempt(request)
         self._rings.make_durable(
             held, lambda proposer: self._begun(attempt, proposer), lambda: self._disk_failed(request)
         )
 
-    def _timed(self, request: _Request) -> int:
+    def _start_attempt(self, request: _Request) -> int:
         """Count a new attempt, start its timeout, and return its number."""
         request.attempts += 1
         self._attempt += 1
@@ -202,13 +202,13 @@ class RingDecisions(Component):
         self._ports.scheduler.call_later(ATTEMPT_TIMEOUT_MS + ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt))
         return attempt
 
-    def _keep(self, request: _Request, ring: RingValue) -> None:
+    def _succeed_once_stored(self, request: _Request, ring: RingValue) -> None:
         """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
         assert request.proposed is not None
         if self._chain.confirmed.position >= request.proposed.position:
             self._finish(None)
             return
-        attempt = self._timed(request)
+        attempt = self._start_attempt(request)
 
         def kept(_: object) -> None:
             if attempt == self._attempt and self._current is request:
@@ -216,9 +216,9 @@ class RingDecisions(Component):
 
         self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
 
-    def _give_up(self, request: _Request, base: RingValue, failure: Failure) -> None:
+    def _fail_change(self, request: _Request, base: RingValue, failure: Failure) -> None:
         """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
-        if request.sent and fate_of(request.proposed, base, of_value(base)) is not Fate.PASSED_OVER:
+        if request.sent and proposal_outcome(request.proposed, base, of_value(base)) is not ProposalOutcome.PASSED_OVER:
             text = f"the change was proposed, and may have been decided before this error: {failure.message}"
             failure = Failure("unknown", text)
         self._finish(failure)
@@ -242,7 +242,7 @@ class RingDecisions(Component):
 
     def _send(self, outgoing: list[Outgoing]) -> None:
         proposer = self._proposer
-        if proposer is not None and proposer.proposing and self._current is not None:
+        if proposer is not None and proposer.has_proposed and self._current is not None:
             self._current.sent = True
         for member, message in outgoing:
             if member != self._ports.number:
@@ -302,16 +302,16 @@ class RingDecisions(Component):
         self._proposer = None
         delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
         if delay_ms is None:
-            self._finish(self._undecided(request))
+            self._finish(self._attempts_exhausted(request))
             return
 
         def again() -> None:
             if self._current is request and self._proposer is None:
-                self._try(request)
+                self._attempt_change(request)
 
         self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
 
-    def _undecided(self, request: _Request) -> Failure:
+    def _attempts_exhausted(self, request: _Request) -> Failure:
         """Return the failure for a change that has used up its attempts."""
         if request.decided:
             return Failure(
@@ -347,7 +347,7 @@ class RingDecisions(Component):
     def _if_no_node_votes(self) -> str:
         """Return more advice for a rebooted node below level 11, where it may wait for an absent voter forever."""
         away = self._peers.names([number for number in self._chain.ring.voters if number in self._peers.disconnected])
-        if not away or not self._chain.doubted or self._view.level >= LEVEL_0_12:
+        if not away or not self._chain.may_be_restored or self._view.level >= LEVEL_0_12:
             return ""
         lost = " ".join(f"--lost {shell_word(name)}" for name in away)
         return (
@@ -357,13 +357,13 @@ class RingDecisions(Component):
 
     def _announce(self) -> None:
         for member in self._view.other_numbers:
-            self._rings.tell(member)
+            self._rings.send_ring(member)
 
     # --- voting ---
 
     def _votes_soon(self) -> bool:
         """True after a reboot, while all members are there to confirm that this store was not restored."""
-        return self._chain.doubted and not self._chain.is_recovering and not self._peers.disconnected
+        return self._chain.may_be_restored and not self._chain.is_recovering and not self._peers.disconnected
 
     def vote(self, member: int, message: Prepare | Accept) -> None:
         """Answer the proposer `member`, which may be this node, once the answer is durable."""
@@ -385,17 +385,17 @@ class RingDecisions(Component):
     # --- what others have left unfinished ---
 
     def _tick(self) -> float:
-        self._look_for_unfinished()
+        self._finish_undecided_ring()
         return CHECK_INTERVAL_MS
 
-    def _look_for_unfinished(self) -> None:
-        unfinished = self._chain.unfinished
+    def _finish_undecided_ring(self) -> None:
+        unfinished = self._chain.undecided_ring
         now_ms = self._ports.clock.monotonic_ms()
-        if unfinished is None or unfinished != self._unfinished:
-            self._unfinished, self._unfinished_since_ms = unfinished, now_ms
+        if unfinished is None or unfinished != self._undecided_ring:
+            self._undecided_ring, self._unfinished_since_ms = unfinished, now_ms
             return
         voters = self._chain.ring.voters
-        if self.deciding or self._ports.number not in voters:
+        if self.is_deciding or self._ports.number not in voters:
             return
         if now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + voters.index(self._ports.number)):
             return

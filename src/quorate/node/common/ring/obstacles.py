@@ -27,7 +27,7 @@ from quorate.node.common.context import NodeContext
 
 CONNECTING_MS: Final = 1_000.0
 """How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
-LOOK_INTERVAL_MS: Final = 50.0
+POLL_INTERVAL_MS: Final = 50.0
 
 
 async def no_majority(node: NodeContext) -> Failure | None:
@@ -40,9 +40,9 @@ async def no_majority(node: NodeContext) -> Failure | None:
         if len(voters) - len(away) >= majority(voters):
             return None
         if ports.clock.monotonic_ms() >= ends_ms:
-            text = _way_out(peers, away, "so there is no majority")
+            text = _with_advice(peers, away, "so there is no majority")
             return Failure("unavailable", f"nothing was changed. {_list(peers, away)}: not answering, {text}")
-        await pause(ports, LOOK_INTERVAL_MS)
+        await pause(ports, POLL_INTERVAL_MS)
 
 
 def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
@@ -55,7 +55,7 @@ def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_l
     silent = [number for number in voters if number in down]
     if len(voters) - len(silent) < majority(voters):
         text = "so there is no majority to decide the next stage"
-        return [f"{_list(peers, silent)}: not answering, {_way_out(peers, silent, text)}"]
+        return [f"{_list(peers, silent)}: not answering, {_with_advice(peers, silent, text)}"]
     needed = held_up_by(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
     if newcomers and newcomers_are_late:
@@ -113,7 +113,7 @@ def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> 
     return removal(members, lost, [quorum.before.n if before else quorum.n for quorum in view.quorums], may_plan)
 
 
-def _way_out(peers: Peers, away: list[int], text: str) -> str:
+def _with_advice(peers: Peers, away: list[int], text: str) -> str:
     lost = " ".join(f"--lost {shell_word(name)}" for name in peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
     return f"{text}. Start {them} lost for good, run `quorate force {lost}`"

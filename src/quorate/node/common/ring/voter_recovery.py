@@ -3,8 +3,8 @@
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
 
-If some voters stay unreachable for `PATIENCE_MS`, it serves (but does not vote) once a majority reports the same ring.
-Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
+If some voters stay unreachable for `VOTER_WAIT_MS`, it serves (but does not vote) once a majority reports the same
+ring. Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
 decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring may then miss
 writes that were acknowledged in the meantime.
 
@@ -28,9 +28,9 @@ from quorate.node.common.context import NodeContext
 log = logging.getLogger(__name__)
 
 ASK_INTERVAL_MS: Final = 250.0
-ROUNDS_HEARD_MAX: Final = 8
+ROUNDS_KEPT_MAX: Final = 8
 """Late answers are accepted for this many recent rounds of questions, which span two seconds."""
-PATIENCE_MS: Final = 5_000.0
+VOTER_WAIT_MS: Final = 5_000.0
 WARN_AFTER_MS: Final = 1_000.0
 """A wiped node logs a warning if no member with data has answered after this long. Running members answer sooner."""
 
@@ -44,8 +44,8 @@ class VoterRecovery(Component):
         self._rounds: dict[int, RecoveryRound] = {}
         """The most recent rounds, by nonce."""
         self._began_ms = 0.0
-        self._asking = False
-        self._warned = False
+        self._is_asking = False
+        self._has_warned = False
         self._task = node.ports.tasks.add("ring-vote-recovery", self._ask)
 
     def start(self) -> None:
@@ -54,27 +54,27 @@ class VoterRecovery(Component):
         Call this after each ring change too: some rings show that the node must recover again
         (`metadata.paxos.voting_rights`).
         """
-        if not self._asking and self._rings.chain.is_recovering:
-            self._asking = True
+        if not self._is_asking and self._rings.chain.is_recovering:
+            self._is_asking = True
             self._began_ms = self._ports.clock.monotonic_ms()
             self._task.wake(ASK_INTERVAL_MS)
             self._ask()
 
     def on_connected(self, member: int) -> None:
         """Send the current question to `member`, which can now be reached."""
-        if self._asking and self._round is not None and (question := dict(self._round.questions()).get(member)):
+        if self._is_asking and self._round is not None and (question := dict(self._round.questions()).get(member)):
             self._ports.transport.send(member, question)
 
     def _ask(self) -> float | None:
         chain = self._rings.chain
-        self._asking = chain.is_recovering and not self._rings.failed
-        if not self._asking:
+        self._is_asking = chain.is_recovering and not self._rings.failed
+        if not self._is_asking:
             return None
         if chain.memory is Memory.ABSTAINING:
             # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
             # under way.
             self._round = None
-        self._judge(self._ask_once())
+        self._evaluate_round(self._ask_once())
         return ASK_INTERVAL_MS
 
     def _ask_once(self) -> RecoveryRound:
@@ -84,7 +84,7 @@ class VoterRecovery(Component):
             nonce = int.from_bytes(self._ports.rng.token_bytes(NONCE_BYTES), "big") ^ self._ports.rng.below(1 << 62)
             self._round = RecoveryRound(self._ports.number, base, nonce)
             self._rounds[nonce] = self._round
-            if len(self._rounds) > ROUNDS_HEARD_MAX:
+            if len(self._rounds) > ROUNDS_KEPT_MAX:
                 del self._rounds[next(iter(self._rounds))]
         for member, question in self._round.questions():
             self._ports.transport.send(member, question)
@@ -98,45 +98,45 @@ class VoterRecovery(Component):
 
     def on_answer(self, member: int, message: RecoveryAnswer) -> None:
         recovery = self._rounds.get(message.nonce)
-        if recovery is None or not self._asking:
+        if recovery is None or not self._is_asking:
             return
         recovery.on_answer(member, message)
         newer = recovery.newer
         if newer is not None:
             self._round, self._rounds = None, {}
             self._rings.learn(newer)
-            self._ports.scheduler.call_soon(self._ask_anew)
+            self._ports.scheduler.call_soon(self._ask_about_new_ring)
         else:
-            self._judge(recovery)
+            self._evaluate_round(recovery)
 
-    def _ask_anew(self) -> None:
+    def _ask_about_new_ring(self) -> None:
         """Ask about a newly learned ring without waiting for the next interval."""
-        if self._asking and self._round is None:
+        if self._is_asking and self._round is None:
             self._ask_once()
 
-    def _judge(self, recovery: RecoveryRound) -> None:
+    def _evaluate_round(self, recovery: RecoveryRound) -> None:
         if recovery.base.id != self._rings.chain.ring.id:
             return
         if self._rings.chain.wiped:
-            self._wait_for_reminder(recovery)
+            self._wait_for_intact_voter(recovery)
             return
-        if recovery.brings_something:
-            self._rings.make_durable(self._rings.chain.recover(recovery), self._recovered)
+        if recovery.has_result:
+            self._rings.make_durable(self._rings.chain.recover(recovery), self._on_recovered)
         if recovery.memory is None and not self._view.serves and self._view.version == recovery.base.version:
-            enough = 1 + recovery.heard >= majority(recovery.base.voters)
-            if enough and self._ports.clock.monotonic_ms() - self._began_ms >= PATIENCE_MS:
+            enough = 1 + recovery.answer_count >= majority(recovery.base.voters)
+            if enough and self._ports.clock.monotonic_ms() - self._began_ms >= VOTER_WAIT_MS:
                 log.warning(
                     "this store is new, or was set back, and not all members answer: it serves by what a majority says"
                 )
                 self._view.start_serving()
 
-    def _wait_for_reminder(self, recovery: RecoveryRound) -> None:
-        if recovery.reminds:
-            self._rings.make_durable(self._rings.chain.be_reminded(), lambda _: self._judge(recovery))
-        elif not self._warned and self._ports.clock.monotonic_ms() - self._began_ms >= WARN_AFTER_MS:
-            self._warned = True
+    def _wait_for_intact_voter(self, recovery: RecoveryRound) -> None:
+        if recovery.has_intact_voter:
+            self._rings.make_durable(self._rings.chain.clear_wiped(), lambda _: self._evaluate_round(recovery))
+        elif not self._has_warned and self._ports.clock.monotonic_ms() - self._began_ms >= WARN_AFTER_MS:
+            self._has_warned = True
             log.warning("%s", self._rings.why_not_serving)
 
-    def _recovered(self, _: None) -> None:
+    def _on_recovered(self, _: None) -> None:
         if self._rings.chain.memory is not Memory.LOST:
             self._view.start_serving()

@@ -75,7 +75,7 @@ class BackupPause:
     def drain(self, done: Callable[[None], None]) -> None:
         self._backups += 1
         self.renew()
-        run(self._drained(), done)
+        run(self._wait_until_drained(), done)
 
     def freeze(self, done: Callable[[bool], None] = lambda _: None) -> None:
         self._backup_freezes, self.lapsed = True, False
@@ -115,7 +115,7 @@ class BackupPause:
         Returns False if some are still running.
         """
         self._snapshots[snapshot] = False
-        await self._drained()
+        await self._wait_until_drained()
         return not self._running
 
     def freeze_for(self, snapshot: int) -> None:
@@ -134,7 +134,7 @@ class BackupPause:
     def _settle(self) -> None:
         self._storage.registers.frozen = self._backup_freezes or any(self._snapshots.values())
 
-    async def _drained(self) -> None:
+    async def _wait_until_drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX
         while self._running and self._ports.clock.monotonic_ms() < ends_ms:
             await pause(self._ports, _POLL_MS)

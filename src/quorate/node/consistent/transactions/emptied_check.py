@@ -43,16 +43,16 @@ class EmptiedCheck(Component):
         self._traced = node.storage.registers.traced
         self._answers: dict[int, Traces | None] = {}
         """Member → its last answer on its current connection; None if it did not answer in time."""
-        self._asking: dict[int, object] = {}
+        self._requests_in_flight: dict[int, object] = {}
         """Member → a token for the request in flight, by which a stale answer is recognised."""
         self._asked_ms = 0.0
-        self._judged = False
-        """True if `_judge` has run since the ring or any member's answer last changed."""
+        self._is_evaluated = False
+        """True if `_evaluate` has run since the ring or any member's answer last changed."""
         self._clear = False
         self._was_clear = False
         """True once a check has found no bucket affected. If no other disk is lost, that holds even after n is
         lowered."""
-        self._lost = LostDisks()
+        self._lost_disks = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
         """What the first check that all members answered has found. It is reused until another disk is lost, because
@@ -65,13 +65,13 @@ class EmptiedCheck(Component):
         """Discard the member's last answer, because it may have lost its disk since."""
         if self._note.version:
             self._answers.pop(member, None)
-            self._asking.pop(member, None)
+            self._requests_in_flight.pop(member, None)
             self._note.buckets = None
-            self._judged = False
+            self._is_evaluated = False
 
-    def look_again(self) -> None:
+    def recheck(self) -> None:
         """Recompute the affected buckets, because the ring has changed or another member has become reachable."""
-        self._judged = False
+        self._is_evaluated = False
         self._check()
 
     def _tick(self) -> float | None:
@@ -104,13 +104,13 @@ class EmptiedCheck(Component):
             return
         connected = [member for member in view.other_numbers if self._peers.connected(member)]
         self._ask(connected)
-        if not self._judged and all(member in self._answers for member in connected):
-            self._judge()
+        if not self._is_evaluated and all(member in self._answers for member in connected):
+            self._evaluate()
         is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
-        if self._judged and self._clear and is_bootstrapped:
+        if self._is_evaluated and self._clear and is_bootstrapped:
             self._drop()
-        elif self._judged:  # During bootstrap, do not warn the operator about members that have yet to connect.
-            self._announce(self._lost if is_bootstrapped else self._lost._replace(silent=()))
+        elif self._is_evaluated:  # During bootstrap, do not warn the operator about members that have yet to connect.
+            self._announce(self._lost_disks if is_bootstrapped else self._lost_disks._replace(silent=()))
 
     def _drop(self) -> None:
         """Delete the note, so that it no longer stops this node from voting. Raises `StorageError`."""
@@ -120,24 +120,24 @@ class EmptiedCheck(Component):
     def _ask(self, connected: list[int]) -> None:
         """Ask the members that have not answered yet. While a bucket may be affected, ask all of them periodically."""
         now_ms = self._ports.clock.monotonic_ms()
-        again = self._judged and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
+        again = self._is_evaluated and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
         for member in connected:
-            if member not in self._asking and (again or member not in self._answers):
+            if member not in self._requests_in_flight and (again or member not in self._answers):
                 self._asked_ms = now_ms
-                token = self._asking[member] = object()
+                token = self._requests_in_flight[member] = object()
                 traces_of(self._peers, [member]).start(partial(self._on_answer, member, token))
 
     def _on_answer(self, member: int, token: object, answers: Replies) -> None:
-        if self._asking.get(member) is not token:
+        if self._requests_in_flight.get(member) is not token:
             return
-        del self._asking[member]
+        del self._requests_in_flight[member]
         answer = answers[member].traces if answers else self._answers.get(member)
         if member not in self._answers or answer != self._answers[member]:
             self._answers[member] = answer
-            self._judged = False
+            self._is_evaluated = False
             self._ports.scheduler.call_soon(self._check)
 
-    def _judge(self) -> None:
+    def _evaluate(self) -> None:
         view, note = self._view, self._note
         others = [member for member in view.other_numbers if member not in view.ring.stopped]
         answers = {member: answer for member in others if (answer := self._answers.get(member)) is not None}
@@ -145,9 +145,9 @@ class EmptiedCheck(Component):
         emptied = {member: answer.emptied for member, answer in answers.items() if answer.emptied}
         emptied[self._ports.number] = note.version
         silent = [member for member in others if member not in answers]
-        self._lost = self._weighed(LostDisks(emptied, note.version, notes, silent))
-        found = [self._lost.exposure(view.metadata)]
-        fellows = dict.fromkeys(sorted(self._fellows().intersection(silent)), NOT_KNOWN)
+        self._lost_disks = self._relevant_losses(LostDisks(emptied, note.version, notes, silent))
+        found = [self._lost_disks.exposure(view.metadata)]
+        fellows = dict.fromkeys(sorted(self._fellow_replicas().intersection(silent)), NOT_KNOWN)
         if fellows:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
@@ -155,7 +155,7 @@ class EmptiedCheck(Component):
         # A silent member that shares keys with this node may be emptied too. The only trace of a transaction may then
         # be lost, so the result is uncertain.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
-        self._judged, self._clear = True, note.buckets == frozenset() and not unsure
+        self._is_evaluated, self._clear = True, note.buckets == frozenset() and not unsure
         self._was_clear |= self._clear
         self._announced = None
         if found[0].buckets:
@@ -164,7 +164,7 @@ class EmptiedCheck(Component):
             if not silent and len(emptied) <= len(answers):
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
-    def _weighed(self, lost: LostDisks) -> LostDisks:
+    def _relevant_losses(self, lost: LostDisks) -> LostDisks:
         """Return `lost` without what cannot matter: traces that appeared, and members that fell silent, after a check
         that all members answered."""
         if self._was_clear and len(lost.emptied) == 1:
@@ -175,7 +175,7 @@ class EmptiedCheck(Component):
             self._complete = lost
         return lost
 
-    def _fellows(self) -> set[int]:
+    def _fellow_replicas(self) -> set[int]:
         """Return the members that share any `conflicts=none` key with this node."""
         view, me = self._view, self._ports.number
         kinds = {one.scheme: one for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}

@@ -85,11 +85,11 @@ class OneRoundCommits:
         put, close = self._label(put)
         answer = await send(self._node, put)
         if isinstance(answer, Failure) and answer.kind == "unknown":
-            answer = await self._resolved(put, answer)
+            answer = await self._resolve_unknown(put, answer)
         close()
         return self._result(request, put, answer)
 
-    async def _resolved(self, put: PutRequest, unknown: Failure) -> Answer:
+    async def _resolve_unknown(self, put: PutRequest, unknown: Failure) -> Answer:
         """Ask the primary whether a commit that got no answer took effect."""
         clock = self._node.ports.clock
         ends_ms = clock.monotonic_ms() + limits.ISOLATED_MS_MAX

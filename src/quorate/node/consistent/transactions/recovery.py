@@ -38,12 +38,12 @@ from quorate.values.transactions.protocol import (
     RESERVE,
 )
 
-LOOK_INTERVAL_MS: Final = 1_000
+CHECK_INTERVAL_MS: Final = 1_000
 _ASK_AFTER_MS: Final = 4
 """Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
 _FINAL_VERDICTS_MAX: Final = 64
-_NOTHING: Final = Pending()
+_NOTHING_PENDING: Final = Pending()
 
 
 class Recovery:
@@ -53,7 +53,7 @@ class Recovery:
         self._ports = node.ports
         self._backup_pause = backup_pause
         self._open = node.storage.registers.open
-        self._unblocking: set[bytes] = set()
+        self._keys_being_unblocked: set[bytes] = set()
         self._seen_ms: dict[tuple[int, bool], float] = {}
         """(transaction, False) → when the background check first saw one of its intents. True is for its commit
         record."""
@@ -61,7 +61,7 @@ class Recovery:
         """The outcomes of recent large transactions, whose commit records are too large to read for each intent."""
         lock_table.on_blocked = self._on_blocked
         node.ports.tasks.add(
-            "transaction-recovery", self._look, LOOK_INTERVAL_MS, lambda: f"open keys: {len(self._open):,}"
+            "transaction-recovery", self._check_overdue, CHECK_INTERVAL_MS, lambda: f"open keys: {len(self._open):,}"
         )
 
     async def finish(self, key: bytes, pending: Pending) -> bool:
@@ -88,9 +88,9 @@ class Recovery:
     # --- intents that block requests ---
 
     def _on_blocked(self, key: bytes) -> None:
-        if key not in self._unblocking:
-            self._unblocking.add(key)
-            run(self._unblock(key), lambda _: self._unblocking.discard(key))
+        if key not in self._keys_being_unblocked:
+            self._keys_being_unblocked.add(key)
+            run(self._unblock(key), lambda _: self._keys_being_unblocked.discard(key))
 
     async def _unblock(self, key: bytes) -> None:
         blocked, delay_ms = self._lock_table.blocked, _ASK_AFTER_MS
@@ -126,7 +126,7 @@ class Recovery:
         wait_ms = min(intent.patience_ms, limits.INTENT_WAIT_MS_MAX)
         if is_rival:
             return wait_ms
-        return min(wait_ms, self._lock_table.patient_until_ms(write, since_ms) - since_ms)
+        return min(wait_ms, self._lock_table.wait_deadline_ms(write, since_ms) - since_ms)
 
     def _resolve_here(self, key: bytes, step: Step) -> Wait[Any]:
         """Resolve an intent through this node's queue for the key, even if another node is now the proposer.
@@ -161,7 +161,7 @@ class Recovery:
 
     # --- the background check ---
 
-    async def _look(self) -> float:
+    async def _check_overdue(self) -> float:
         now_ms, seen_ms = self._ports.clock.monotonic_ms(), dict[tuple[int, bool], float]()
         late: dict[int, bool] = {}
 
@@ -171,7 +171,7 @@ class Recovery:
         def is_late(intent: Intent) -> bool:
             if intent.transaction not in late:
                 since_ms = first_seen_ms((intent.transaction, False))
-                patience_ms = intent.patience_ms + LOOK_INTERVAL_MS
+                patience_ms = intent.patience_ms + CHECK_INTERVAL_MS
                 late[intent.transaction] = since_ms < now_ms and self._is_overdue(intent, since_ms, patience_ms)
             return late[intent.transaction]
 
@@ -181,7 +181,7 @@ class Recovery:
 
         def overdue_in(keys: Sequence[bytes]) -> Iterator[tuple[bytes, Pending, Pending]]:
             for key in keys:
-                pending = self._open.get(key, _NOTHING)
+                pending = self._open.get(key, _NOTHING_PENDING)
                 intent = pending.intent if pending.intent is not None and is_late(pending.intent) else None
                 records = tuple(filter(is_old, pending.commit_records))
                 if intent is not None or records:
@@ -198,7 +198,7 @@ class Recovery:
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
             await pause(self._ports, 0)
-        return LOOK_INTERVAL_MS
+        return CHECK_INTERVAL_MS
 
     async def _finish(self, key: bytes, pending: Pending) -> bool:
         done = True

@@ -120,7 +120,7 @@ class SnapshotPins:
 
     def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
-        share = self._shares[number] = _Share(number, stored, self._heard(), ports.clock.monotonic_ms())
+        share = self._shares[number] = _Share(number, stored, self._frames_received(), ports.clock.monotonic_ms())
         share.had_room = not self._node.read_only_mode.lacks_space
 
         def look() -> None:
@@ -168,7 +168,7 @@ class SnapshotPins:
             elsewhere = list(partitions)
         return SnapshotReply(message.id, Status.OK, True, view.version, abstains, elsewhere)
 
-    def _heard(self) -> dict[int, int]:
+    def _frames_received(self) -> dict[int, int]:
         return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
 
     def _has_held(self, share: _Share, paused: list[int]) -> bool:
@@ -179,7 +179,9 @@ class SnapshotPins:
         """
         if not share.paused:
             return False
-        return all(member in paused or frames == share.heard.get(member) for member, frames in self._heard().items())
+        return all(
+            member in paused or frames == share.heard.get(member) for member, frames in self._frames_received().items()
+        )
 
     def _resume(self, share: _Share) -> None:
         if share.paused:

@@ -43,7 +43,7 @@ Copies = dict[bytes, list[bytes]]
 """Storage key → its encoded record from each pinned store that has one."""
 
 
-class _Lost(Exception):
+class _SnapshotLost(Exception):
     def __init__(self, failure: Failure) -> None:
         self.failure = failure
 
@@ -75,19 +75,19 @@ class SnapshotReader:
         others)."""
         self._window = 1
         """How many partitions the next read covers. It doubles while replies are not truncated."""
-        self._disputed: Copies = {}
+        self._disputed_copies: Copies = {}
         self._disputed_bytes = 0
         self._verdicts: dict[int, bool] = {}
         self._in_parts: tuple[bytes, bytes, list[bytes]] | None = None
         """The name, storage key and copies of the key that `entry` read last. Further parts of it come from the same
         copies."""
 
-    def uncovered(self) -> Failure | None:
+    def coverage_failure(self) -> Failure | None:
         """Return a failure if some partition lacks a majority of pinned replicas; otherwise None."""
         try:
             for partition in range(self._partitions):
                 self._voters(partition, self._stored)
-        except _Lost as lost:
+        except _SnapshotLost as lost:
             return lost.failure
         return None
 
@@ -101,7 +101,7 @@ class SnapshotReader:
         try:
             copies, last = await self._copies(spans)
             found = [await self._entry(key, copies[key]) for key in sorted(copies)]
-        except _Lost as lost:
+        except _SnapshotLost as lost:
             return lost.failure
         self._window = 1 if last else min(2 * self._window, SCAN_PARTITIONS_MAX)
         reached = (end, b"") if end < self._partitions else None
@@ -115,7 +115,7 @@ class SnapshotReader:
             if self._in_parts is None or self._in_parts[0] != key:
                 self._in_parts = (key, *await self._copies_of(self._stored, key))
             return await self._entry(*self._in_parts[1:])
-        except _Lost as lost:
+        except _SnapshotLost as lost:
             return lost.failure
 
     async def fetch_pages(self, missing: PagesMissing) -> Failure | None:
@@ -143,7 +143,7 @@ class SnapshotReader:
                     record = if_committed(key, record, intent, pages)
             except PagesMissing as missing:
                 if failure := await self.fetch_pages(missing):
-                    raise _Lost(failure) from None
+                    raise _SnapshotLost(failure) from None
             else:
                 partition, _, name = split_storage_key(key)
                 return Entry(partition, name, got(record, key_hash(key), self._now_ms), pages)
@@ -187,20 +187,22 @@ class SnapshotReader:
         for members in voters:
             members()  # Raises if failed members have left a partition without a majority.
         self._keep_disputed(copies)
-        within = [key for key in self._disputed if any(start <= key < end for start, end in spans)]
-        return copies | {key: self._disputed[key] for key in within if not last or key <= last}, last
+        within = [key for key in self._disputed_copies if any(start <= key < end for start, end in spans)]
+        return copies | {key: self._disputed_copies[key] for key in within if not last or key <= last}, last
 
     def _keep_disputed(self, copies: Copies) -> None:
         for key, bodies in copies.items():
-            if key in self._disputed or not any(
+            if key in self._disputed_copies or not any(
                 (pending := pending_in(one)) and pending.commit_records for one in bodies
             ):
                 continue
             if bodies.count(bodies[0]) < len(self._voters(*split_storage_key(key)[:2])):
-                self._disputed[key] = bodies
+                self._disputed_copies[key] = bodies
                 self._disputed_bytes += len(key) + sum(map(len, bodies))
         if self._disputed_bytes > _DISPUTED_BYTES_MAX:
-            raise _Lost(Failure("unavailable", "too many transactions were unfinished at the time of the snapshot"))
+            raise _SnapshotLost(
+                Failure("unavailable", "too many transactions were unfinished at the time of the snapshot")
+            )
 
     async def _read(self, asked: dict[int, Spans]) -> dict[int, SnapshotRows]:
         reads = {member: partial(SnapshotRead, snapshot=self._number, spans=spans) for member, spans in asked.items()}
@@ -214,7 +216,8 @@ class SnapshotReader:
         return self._views.get(bucket_name(stored)) or self._views[DEFAULTS]
 
     def _voters(self, partition: int, stored: bytes) -> list[int]:
-        """Return the replicas whose pinned copies of a partition count. Raises `_Lost` if they are not a majority."""
+        """Return the replicas whose pinned copies of a partition count. Raises `_SnapshotLost` if they are not a
+        majority."""
         placement, which = self._view_of(stored).placements[partition], int(stored != self._stored)
         found = [
             one
@@ -224,7 +227,7 @@ class SnapshotReader:
         if not is_majority(placement.sides or (placement.write_replicas,), found):
             missing = [member for member in placement.write_replicas if member not in found]
             text = f"too few replicas of partition {partition} answer"
-            raise _Lost(self._node.peers.failure("unavailable", text, missing))
+            raise _SnapshotLost(self._node.peers.failure("unavailable", text, missing))
         return found
 
 

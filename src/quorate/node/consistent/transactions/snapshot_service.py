@@ -71,11 +71,11 @@ class SnapshotService:
         self._rests_until_ms = began_ms + 4 * _STEP_MS
         number = 1 + self._ports.rng.below((1 << 63) - 1)
         members = [self._ports.number, *filter(self._node.peers.usable, view.other_numbers)]
-        reader = await self._take(number, bucket, members)
+        reader = await self._take_snapshot(number, bucket, members)
         now_ms = clock.monotonic_ms()
         self._rests_until_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
         if isinstance(reader, Failure):
-            self._tell(members, number, CLOSE)
+            self._send_stage(members, number, CLOSE)
             return reader
         self._open[number], self._used_ms[number] = reader, now_ms
         self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))
@@ -91,7 +91,7 @@ class SnapshotService:
     def close(self, bucket: bytes, number: int) -> None:
         if self.find(bucket, number) is not None:
             del self._used_ms[number]
-            self._tell(self._open.pop(number).members, number, CLOSE)
+            self._send_stage(self._open.pop(number).members, number, CLOSE)
 
     async def may_have_traces(self, bucket: bytes) -> bool:
         node, view = self._node, self._view
@@ -108,7 +108,7 @@ class SnapshotService:
             whole.append(self._ports.number)
         return not all(is_majority(one.sides or (one.write_replicas,), whole) for one in view.bucket(bucket).placements)
 
-    async def _take(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
+    async def _take_snapshot(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
         view, failure = self._view, self._node.peers.failure
         version, stored = view.version, view.bucket_epochs.live(bucket)
         drained = await self._step(members, number, DRAIN, stored)
@@ -132,7 +132,7 @@ class SnapshotService:
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
             return Failure("unavailable", "the ring has changed during the snapshot")
         reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
-        return reader.uncovered() or reader
+        return reader.coverage_failure() or reader
 
     async def _step(
         self, members: list[int], number: int, stage: int, stored: bytes = b"", paused: list[int] | None = None
@@ -140,7 +140,7 @@ class SnapshotService:
         step = partial(SnapshotStep, snapshot=number, stage=stage, bucket=stored, members=paused or [])
         return await self._pins.ask(dict.fromkeys(members, step), _STEP_MS)
 
-    def _tell(self, members: list[int], number: int, stage: int) -> None:
+    def _send_stage(self, members: list[int], number: int, stage: int) -> None:
         run(self._step(members, number, stage))
 
     def _renew(self, number: int) -> None:
@@ -150,5 +150,5 @@ class SnapshotService:
         if self._ports.clock.monotonic_ms() - self._used_ms[number] >= SNAPSHOT_LEASE_MS:
             self.close(reader.bucket, number)
         else:
-            self._tell(reader.members, number, RENEW)
+            self._send_stage(reader.members, number, RENEW)
             self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))

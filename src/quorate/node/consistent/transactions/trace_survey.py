@@ -37,7 +37,7 @@ class TraceSurvey(Component):
         self._facts_of = facts_of
         node.peers.dispatch.register({TracesAsk: self._on_ask, TracesReply: node.peers.dispatch.on_reply})
 
-    async def take(self, lost: Collection[int], remedy: Remedy) -> Survey:
+    async def run_survey(self, lost: Collection[int], remedy: Remedy) -> Survey:
         """Ask all members except the `lost` ones which buckets have had transactions, unless the answers cannot
         matter."""
         view = self._view

@@ -36,8 +36,8 @@ class Backfill(Component):
     def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
         super().__init__(node)
         self._entries = entries
-        self._again = False
-        self._task = node.ports.tasks.add("index-build", self._work, progress=self._progress)
+        self._needs_another_round = False
+        self._task = node.ports.tasks.add("index-build", self._run_round, progress=self._progress)
         entries.on_work = self.wake
 
     def load(self) -> None:
@@ -46,7 +46,7 @@ class Backfill(Component):
             self.wake()
 
     def wake(self) -> None:
-        self._again = True
+        self._needs_another_round = True
         self._task.wake()
 
     def _progress(self) -> str:
@@ -54,8 +54,8 @@ class Backfill(Component):
         left = sum([count - one.partitions_done(count) for one in self._entries.builds.values()])
         return f"partitions left: {left:,}"
 
-    async def _work(self) -> float | None:
-        self._again = False
+    async def _run_round(self) -> float | None:
+        self._needs_another_round = False
         return None if await self._round() else RETRY_MS
 
     async def _round(self) -> bool:
@@ -63,7 +63,7 @@ class Backfill(Component):
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:
-                if not await self._admitted():
+                if not await self._wait_for_admission():
                     return False
                 time = Slice(self._ports.engine)
                 try:
@@ -77,7 +77,7 @@ class Backfill(Component):
                     await pause(self._ports, rest_ms)
         return await self._remove_abandoned() and not failed
 
-    async def _admitted(self) -> bool:
+    async def _wait_for_admission(self) -> bool:
         """Wait until the rate limit admits one step. Returns False if this node must not write."""
         await admission(self._ports, self._node.load.background, max(1, SCAN_CHUNK_RECORDS // RECORDS_PER_OPERATION))
         await pause(self._ports, 0)
@@ -116,14 +116,14 @@ class Backfill(Component):
     async def _remove_abandoned(self) -> bool:
         """Delete the rows of dropped indexes, until `wake` is called. Returns False if the node must not write."""
         start = ROWS
-        while not self._again and (row := self._first_row(start)):
+        while not self._needs_another_round and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]
             start = prefix_end(prefix)
             if not any(build.prefix == prefix for build in self._entries.builds.values()):
                 rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
                 self._entries.write([(Space.META, key, None) for key in rows])
                 start = rows[-1]
-            if not await self._admitted():
+            if not await self._wait_for_admission():
                 return False
         return True
 

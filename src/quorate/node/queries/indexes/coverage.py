@@ -32,7 +32,7 @@ def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, a
     return [partition for partition in found if partition not in lacking] if lacking else found
 
 
-def uncovered(
+def coverage_failure(
     node: NodeContext, name: bytes, wanted: range, answers: Answers, building: str, needs_all: bool = False
 ) -> Failure | None:
     """Return a failure if too few replicas answered for some partition, and otherwise None.

@@ -82,7 +82,7 @@ class IndexEntries:
         self._engine = ports.engine
         self._view = view
         self._storage = storage
-        self._declared: Mapping[bytes, tuple[Index, ...]] = {}
+        self._declared_indexes: Mapping[bytes, tuple[Index, ...]] = {}
         self._of_bucket: dict[bytes, list[Build]] = {}
         self.builds: dict[int, Build] = {}
         """The current builds, by the id of their index."""
@@ -119,7 +119,7 @@ class IndexEntries:
 
     def follow_ring(self) -> None:
         """Start and drop builds to match the indexes that the ring declares."""
-        if self._view.metadata.indexes == self._declared:
+        if self._view.metadata.indexes == self._declared_indexes:
             return
         builds = {
             index.id: self.builds.get(index.id) or self._build(bucket, index, new_number(self._ports, index))
@@ -127,7 +127,7 @@ class IndexEntries:
         }
         if dropped := [number for number in self.builds if number not in builds]:
             self._engine.write([(Space.META, state_key(number), None) for number in dropped])
-        self._declared, self.builds, self._of_bucket = self._view.metadata.indexes, builds, {}
+        self._declared_indexes, self.builds, self._of_bucket = self._view.metadata.indexes, builds, {}
         for build in builds.values():
             self._of_bucket.setdefault(build.bucket, []).append(build)
         self._storage.commits.derive = self._derive if builds else None
@@ -261,7 +261,7 @@ class IndexEntries:
             self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
             self.on_work()
 
-    def listed(
+    def list_entries(
         self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
     ) -> tuple[list[Entry], bytes]:
         """Return the first entries of these partitions in `span`, and the last position that was examined.

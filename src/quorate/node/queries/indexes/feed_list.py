@@ -124,7 +124,7 @@ class Feed(Build):
             yield row, row[len(prefix) + 8 :]
         self.due_ms = COUNT_MAX
 
-    def listed(self, bucket: bytes, after: Position, limit: int) -> FeedList:
+    def list_entries(self, bucket: bytes, after: Position, limit: int) -> FeedList:
         """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued
         writes."""
         start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))

@@ -27,7 +27,7 @@ from quorate.net.waits import Wait, admission
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.queries.indexes.backfill import RECORDS_PER_OPERATION
-from quorate.node.queries.indexes.coverage import complete, uncovered
+from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
 from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
@@ -57,7 +57,7 @@ class Feeds(Component):
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN}")
         answers = await Wait[Answers](lambda resume: self._ask(request, resume))
-        failure = uncovered(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
+        failure = coverage_failure(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
         lists = {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
             for member, answer in sorted(answers.items())
@@ -93,7 +93,7 @@ class Feeds(Component):
         if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
             return FeedReply(question.id, Status.NOT_READY)
         try:
-            listed = feed.listed(question.bucket, question.after, question.limit)
+            listed = feed.list_entries(question.bucket, question.after, question.limit)
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
         feed.watchers[member] = partial(self._notify, member, feed.bucket)

@@ -20,13 +20,13 @@ from quorate.base.failure import Failure
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, SLOTS
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
 from quorate.dynamo.quorum.replica import is_current
-from quorate.interface.index_queries import EntriesPage, EntriesRequest, merged
+from quorate.interface.index_queries import EntriesPage, EntriesRequest, merge_entry_lists
 from quorate.interface.store import partitions_of_segment
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.coverage import complete, uncovered
+from quorate.node.queries.indexes.coverage import complete, coverage_failure
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.messages import IndexAsk, IndexReply
 from quorate.node.queries.listing.scanner import Scanner
@@ -65,11 +65,13 @@ class Lookup(Component):
             answers = await Wait[Answers](partial(self._ask, request, timeout_ms, removed_ms))
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
             wanted, needs_all = self._partitions(request), request.slot is not None
-            failure = uncovered(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
+            failure = coverage_failure(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
             if (failure is None or request.partial) and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 members = [member for member, answer in answers.items() if answer.partitions]
-                return replace(merged(lists, request.span, request.limit), members=members, incomplete=bool(failure))
+                return replace(
+                    merge_entry_lists(lists, request.span, request.limit), members=members, incomplete=bool(failure)
+                )
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
                 # Members that catch up cannot join a page that has begun, so waiting for them is useless.
@@ -136,7 +138,7 @@ class Lookup(Component):
             # now. DynamoDB indexes skip this.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
             limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
-            entries, upto = self._entries.listed(
+            entries, upto = self._entries.list_entries(
                 build, question.bucket, set(partitions), question.span, limit, question.removed_ms
             )
             if prunes:

@@ -68,7 +68,7 @@ class DeadRuns:
                 self._bytes -= _RUN_BYTES + len(run.low) + len(run.high)
 
 
-class Crossing:
+class SkippingScan:
     """One scan of the storage keys from `begin` to `end`, which leaves out records that were dead at `horizon_ms`."""
 
     def __init__(self, known: DeadRuns, begin: bytes, end: bytes, reverse: bool, horizon_ms: int) -> None:
@@ -78,11 +78,11 @@ class Crossing:
         self._horizon_ms = horizon_ms
         self.digest = 0
         """The XOR of the digests of the records left out."""
-        self._reached = b""
+        self._last_skipped_key = b""
         """The last key that was left out."""
         self._first = b""
         """The first key of the run that is being collected, or empty if the previous record was not left out."""
-        self._crossed = 0
+        self._run_digest = 0
         """The XOR of the digests of that run's other records."""
         self._first_digest = self._count = self._dead_ms = 0
 
@@ -93,12 +93,14 @@ class Crossing:
         begin, end = self._begin, self._end
         while begin < end:
             for key, stored in scan(begin, end, self._reverse):
-                self._reached = b""
+                self._last_skipped_key = b""
                 yield key, stored
-                if not self._reached:
+                if not self._last_skipped_key:
                     self._first = b""
-                elif self._reached != key:
-                    begin, end = (begin, self._reached) if self._reverse else (self._reached + b"\x00", end)
+                elif self._last_skipped_key != key:
+                    begin, end = (
+                        (begin, self._last_skipped_key) if self._reverse else (self._last_skipped_key + b"\x00", end)
+                    )
                     break
             else:
                 return
@@ -109,9 +111,9 @@ class Crossing:
         run = self._run_from(key)
         if self._first:
             self._count, self._dead_ms = self._count + 1, max(self._dead_ms, dead_ms)
-            self._crossed ^= digest
+            self._run_digest ^= digest
             if run is not None or self._count == RUN_RECORDS:
-                self._known.add(self._collected(key, digest))
+                self._known.add(self._finished_run(key, digest))
                 self._first = b""
         while run is not None:
             self.digest ^= run.digest_down if self._reverse else run.digest_up
@@ -119,15 +121,15 @@ class Crossing:
             digest ^= run.digest_up ^ run.digest_down
             run = self._run_from(key)
         if not self._first:
-            self._first, self._first_digest, self._crossed, self._count, self._dead_ms = key, digest, 0, 0, dead_ms
-        self._reached = key
+            self._first, self._first_digest, self._run_digest, self._count, self._dead_ms = key, digest, 0, 0, dead_ms
+        self._last_skipped_key = key
         return key
 
-    def _collected(self, last: bytes, last_digest: int) -> Run:
-        back = self._crossed ^ self._first_digest ^ last_digest
+    def _finished_run(self, last: bytes, last_digest: int) -> Run:
+        back = self._run_digest ^ self._first_digest ^ last_digest
         if self._reverse:
-            return Run(last, self._first, back, self._crossed, self._dead_ms)
-        return Run(self._first, last, self._crossed, back, self._dead_ms)
+            return Run(last, self._first, back, self._run_digest, self._dead_ms)
+        return Run(self._first, last, self._run_digest, back, self._dead_ms)
 
     def _run_from(self, key: bytes) -> Run | None:
         """The run that begins at `key` in the scan's direction, if the scan may leave out all of it."""

@@ -72,7 +72,7 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 
 SETTLED_MS: Final = 500
 """A delete of this age has normally reached all replicas."""
-_PASSING: Final = (Status.NOT_READY, Status.STALE_RING)
+_TEMPORARY_STATUSES: Final = (Status.NOT_READY, Status.STALE_RING)
 
 Place = tuple[int, bytes]
 """A position in the walk: (partition, the key at which to continue)."""
@@ -111,13 +111,13 @@ class Listing:
         self._timeout_ms = request.timeout_ms or node.ports.options.request_timeout_ms
         self._started_ms = node.ports.clock.monotonic_ms()
         self._deadline_ms = self._started_ms + self._timeout_ms
-        self._found: list[bytes] = []
+        self._found_keys: list[bytes] = []
         self._results: list[GetResult] = []
         self._read_bytes = 0
         """The size of the values that the page holds."""
         self._counted_bytes = 0
         """How much of `_read_bytes` is already charged to the node's memory budget for clients."""
-        self._scanned: dict[bytes, Stored] = {}
+        self._scanned_registers: dict[bytes, Stored] = {}
         """The `conflicts=none` records that this node has scanned. They are kept because a write may change the stored
         ones before the peers reply."""
         self._scanned_bytes = 0
@@ -125,12 +125,12 @@ class Listing:
         self._last_partition = node.view.ring.partitions - 1
         self._partition = 0
         self._next_key = b""
-        self._asked: dict[int, list[int]] = {}
+        self._asked_replicas: dict[int, list[int]] = {}
         """The replicas that the latest request has asked, by partition."""
-        self._silent: dict[int, bool] = {}
+        self._silent_replicas: dict[int, bool] = {}
         """The members that have failed to answer. They are not asked again for this page."""
-        self._lagging: list[int] = []
-        """Those of `_silent` that are up, but are still catching up or have a newer ring than this node."""
+        self._lagging_replicas: list[int] = []
+        """Those of `_silent_replicas` that are up, but are still catching up or have a newer ring than this node."""
         self._leaves_out = not request.deleted
         self._differed_at: bytes | None = None
         """The last key that all replicas had reached when they last left out different records."""
@@ -156,7 +156,7 @@ class Listing:
         if failure is not None and (self._partition, self._next_key) == began:
             return failure  # If the walk has advanced, a failure only ends the page early.
         cursor = "" if self._partition > self._last_partition else encode_cursor(self._partition, self._next_key)
-        keys = self._found
+        keys = self._found_keys
         if self._request.bucket == ALL_BUCKETS:
             keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
         return KeysPage(keys, cursor, self._results)
@@ -169,7 +169,7 @@ class Listing:
             if merged := self._merge(answers):
                 if failure := await self._decide(*merged):
                     return failure
-                full = len(self._found) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
+                full = len(self._found_keys) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
                 if not self._skip_empty() or full or self._is_late() or not self._count_bytes():
                     return None
             await pause(self._node.ports, 0)
@@ -229,21 +229,23 @@ class Listing:
     async def _ask(self) -> Answers | Failure:
         """Ask R replicas of each of the next partitions."""
         positions: dict[int, list[ScanPosition]] = {}
-        self._asked = {}
+        self._asked_replicas = {}
         for partition in self._partitions_left()[: self._width]:
             chosen = self._choose(partition)
             if isinstance(chosen, Failure):
-                if self._asked:
+                if self._asked_replicas:
                     break  # The partitions before this one can be listed, so the page may end here.
                 return chosen
-            self._asked[partition] = chosen
+            self._asked_replicas[partition] = chosen
             position = self._position(partition)
             for member in chosen:
                 positions.setdefault(member, []).append(position)
         # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
-            return self._node.peers.shortage("the keys could not be listed in time", [*self._silent], self._lagging, 0)
+            return self._node.peers.shortage(
+                "the keys could not be listed in time", [*self._silent_replicas], self._lagging_replicas, 0
+            )
         return await Wait[Answers](partial(self._send, positions, remaining_ms))
 
     def _choose(self, partition: int) -> list[int] | Failure:
@@ -256,11 +258,11 @@ class Listing:
             readable = readable and not self._scanner.abstains(partition, self._request.bucket)
             chosen = [node.ports.number] if readable else []
             chosen += node.peers.nearest_first(placement.other_read_replicas, 0)
-            chosen = [member for member in chosen if member not in self._silent]
+            chosen = [member for member in chosen if member not in self._silent_replicas]
             missing = [number for number in placement.read_replicas if number not in chosen]
             # A cluster with fewer than r replicas can still list the partition, if all of them are available.
             if len(chosen) < bucket.r and missing:
-                lagging = self._lagging if readable else [*self._lagging, node.ports.number]
+                lagging = self._lagging_replicas if readable else [*self._lagging_replicas, node.ports.number]
                 spare = max(0, len(placement.read_replicas) - bucket.r)
                 return node.peers.shortage(f"partition {partition} cannot be listed", missing, lagging, spare)
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
@@ -297,7 +299,7 @@ class Listing:
                 self._request.bucket,
                 self._request.prefix,
                 wanted,
-                self._limit - len(self._found) + 1,
+                self._limit - len(self._found_keys) + 1,
                 now_ms,
                 self._request.reverse,
                 max(0, now_ms - SETTLED_MS) if self._leaves_out else 0,
@@ -335,27 +337,32 @@ class Listing:
                     kept[key] = stored
         size_bytes = sum(len(stored[2]) for stored in kept.values())
         if node.load.memory.begin_read(size_bytes):
-            self._scanned, self._scanned_bytes = kept, size_bytes
+            self._scanned_registers, self._scanned_bytes = kept, size_bytes
 
     def _release_registers(self) -> None:
-        if self._scanned:
+        if self._scanned_registers:
             self._node.load.memory.end_read(self._scanned_bytes)
-            self._scanned = {}
+            self._scanned_registers = {}
 
     def _note_silent(self, answers: Answers) -> bool:
         """Remember the members that have failed to answer, and return True if there are any."""
-        asked_members = {member: True for asked in self._asked.values() for member in asked}
-        first = next(iter(self._asked))
+        asked_members = {member: True for asked in self._asked_replicas.values() for member in asked}
+        first = next(iter(self._asked_replicas))
         silent = [
             member
             for member in asked_members
             if member not in answers
             or answers[member].status != Status.OK
-            or (member in self._asked[first] and all(found.partition != first for found in answers[member].partitions))
+            or (
+                member in self._asked_replicas[first]
+                and all(found.partition != first for found in answers[member].partitions)
+            )
         ]
         if silent:
-            self._silent.update(dict.fromkeys(silent, True))
-            self._lagging += [member for member, answer in answers.items() if answer.status in _PASSING]
+            self._silent_replicas.update(dict.fromkeys(silent, True))
+            self._lagging_replicas += [
+                member for member, answer in answers.items() if answer.status in _TEMPORARY_STATUSES
+            ]
         return bool(silent)
 
     def _merge(self, answers: Answers) -> tuple[list[Candidate], Place] | None:
@@ -366,10 +373,10 @@ class Listing:
             if message.status == Status.OK:
                 for scanned in message.partitions:
                     listed.setdefault(scanned.partition, {})[member] = scanned
-        room = self._limit - len(self._found)
+        room = self._limit - len(self._found_keys)
         candidates: list[Candidate] = []
         reached: Place | None = None
-        for partition, asked in self._asked.items():
+        for partition, asked in self._asked_replicas.items():
             found = [listed.get(partition, {}).get(member) for member in asked]
             whole = [scanned for scanned in found if scanned is not None]
             if len(whole) < len(asked):
@@ -432,7 +439,7 @@ class Listing:
             elif result is None or result.found:
                 found[key] = result
             if index < len(candidates) and (
-                len(self._found) + len(found) >= self._limit
+                len(self._found_keys) + len(found) >= self._limit
                 or len(doubtful) >= max(self._limit, LISTED_READS_MAX)
                 or self._read_bytes >= RANGE_BYTES_MAX
             ):
@@ -441,18 +448,18 @@ class Listing:
         self._release_registers()
         if failure := await self._read(doubtful, found):
             return failure
-        self._take(candidates, found, reached)
+        self._add_to_page(candidates, found, reached)
         return None
 
     def _read_here(self, partition: int, key: bytes, digest: int) -> GetResult | None:
         """Read a key from this node's own record. Returns None if a get is needed."""
         node, name = self._node, self._request.bucket
-        if node.ports.number not in self._asked[partition]:
+        if node.ports.number not in self._asked_replicas[partition]:
             return None
         stored_key = storage_key(partition, name, key)
         try:
             # A walk over a whole bucket must not evict the hot records from the cache.
-            stored = self._scanned.get(stored_key) or node.storage.records.read_written(
+            stored = self._scanned_registers.get(stored_key) or node.storage.records.read_written(
                 stored_key, remember=bool(self._request.prefix)
             )
             if stored is None or (stored[0] != digest and node.view.bucket(name).serialised):
@@ -493,16 +500,16 @@ class Listing:
                 return failures[0]
         return None
 
-    def _take(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
+    def _add_to_page(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
         """Add the live keys to the page, up to its limit, and advance the walk."""
         for index, (partition, key, _) in enumerate(candidates, start=1):
             if key not in found:
                 continue
-            self._found.append(key)
+            self._found_keys.append(key)
             result = found[key]
             if result is not None:
                 self._results.append(result)
-            if len(self._found) == self._limit:
+            if len(self._found_keys) == self._limit:
                 if index < len(candidates):
                     reached = self._after(partition, key)
                 break

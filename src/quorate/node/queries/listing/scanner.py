@@ -25,7 +25,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.net.messages import Status
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.listing.dead_runs import Crossing, DeadRuns
+from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
     Scan,
@@ -52,7 +52,7 @@ class _ScanBudget:
         self.records = LISTED_RECORDS_MAX
         self.size_bytes = LISTED_BYTES_MAX
 
-    def spent(self) -> bool:
+    def is_spent(self) -> bool:
         return self.keys <= 0 or self.records <= 0 or self.size_bytes <= 0
 
 
@@ -82,7 +82,7 @@ class Scanner:
         self._storage = node.storage
         self._partitions = node.view.ring.partitions
         self._send = node.ports.transport.send
-        self._dead = DeadRuns(node.storage.commits)
+        self._dead_runs = DeadRuns(node.storage.commits)
         self._dead_version = 0
         self._queue = ScanQueue(node.ports)
 
@@ -105,14 +105,14 @@ class Scanner:
         """
         self._storage.commits.flush()
         if self._dead_version != self._view.version:  # A bucket's properties decide which of its records are dead.
-            self._dead.clear()
+            self._dead_runs.clear()
             self._dead_version = self._view.version
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
         found: list[ScannedPartition] = []
         budget = _ScanBudget(message.limit)
         time = Slice(self._node.ports.engine)
         for position in message.positions:
-            if budget.spent() or (found and time.is_over()):
+            if budget.is_spent() or (found and time.is_over()):
                 break
             found.append(self._scan_partition(message, position, budget, now_ms))
         return found
@@ -131,16 +131,16 @@ class Scanner:
         mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
         engine = self._node.ports.engine
         scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._rows, message.limit)
-        crossing = Crossing(self._dead, begin, end, message.reverse, message.horizon_ms)
+        crossing = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms)
         time = Slice(engine)
         for stored_key, stored in crossing.records(scan):
-            if budget.spent() or (time.ends_before_row() and (keys or dead is not None)):
+            if budget.is_spent() or (time.ends_before_row() and (keys or dead is not None)):
                 return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
             budget.records -= 1
             budget.size_bytes -= len(stored)
             if not is_storage_key(stored_key, self._partitions):
                 continue  # Skip a malformed key stored by an earlier release: peers would refuse a reply with it.
-            found, record = self._look_at(bucket, stored_key, stored, now_ms)
+            found, record = self._entry_for_record(bucket, stored_key, stored, now_ms)
             is_register = view.has_registers and view.bucket_of(stored_key).serialised
             if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
                 dead = ScannedKey(found.key, found.digest, False)
@@ -170,7 +170,7 @@ class Scanner:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
         return key not in self._storage.registers.syncing and not self._storage.registers.abstains(key)
 
-    def _look_at(
+    def _entry_for_record(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int
     ) -> tuple[ScannedKey, Record | None]:
         """Return the record's entry for the list, and the record. One that is damaged or undecided gets

@@ -66,8 +66,8 @@ class Expiries:
         """The prefix of the current run's rows. Empty while no node listens."""
         self._since_ms = self._next_ms = 0
         """When the run began, and a time before which it has no row."""
-        self._scanned = _END
-        self._fired: set[bytes] = set()
+        self._scan_position = _END
+        self._fired_rows: set[bytes] = set()
         """The rows that were due before the scan reached their keys. The scan must not add them again."""
         self._removed = ROWS
         """The rows of other runs have been deleted up to here."""
@@ -80,7 +80,7 @@ class Expiries:
             return
         self._run = ROWS + self._ports.rng.token_bytes(8) if on else b""
         self._since_ms = self._next_ms = self._ports.clock.wall_ms()
-        self._scanned, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
+        self._scan_position, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
         self._removed = ROWS
         self._fire_task.wake(CHECK_MS)
         self._scan_task.wake()
@@ -131,7 +131,7 @@ class Expiries:
         """Add the rows of some stored keys. When all have theirs, delete some rows of other runs."""
         await admission(self._ports, self._node.load.background, 1)
         time = Slice(self._ports.engine)
-        if self._scanned != _END:
+        if self._scan_position != _END:
             self._add_stored()
         elif rows := self._chunk(Space.META, self._removed, prefix_end(ROWS)):
             others = [row for row, _ in rows if not (self._run and row.startswith(self._run))]
@@ -142,14 +142,14 @@ class Expiries:
         return _RETRY_MS if self._node.read_only_mode.reason else time.rest_ms()
 
     def _add_stored(self) -> None:
-        chunk = self._chunk(Space.DATA, self._scanned, _END)
+        chunk = self._chunk(Space.DATA, self._scan_position, _END)
         for key, stored in chunk:
             for due_ms, what in self._expiries(key, stored, self._since_ms).items():
-                if self._row(due_ms, key) not in self._fired:
+                if self._row(due_ms, key) not in self._fired_rows:
                     self._add(due_ms, key, what)
-        self._scanned = chunk[-1][0] + b"\0" if chunk else _END
+        self._scan_position = chunk[-1][0] + b"\0" if chunk else _END
         if not chunk:
-            self._fired.clear()
+            self._fired_rows.clear()
 
     def _remove(self, rows: Iterable[bytes]) -> None:
         for row in rows:
@@ -163,8 +163,8 @@ class Expiries:
         due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
         self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
         self._remove(due)
-        if self._scanned != _END and len(self._fired) < _FIRED_MAX:
-            self._fired.update(due)
+        if self._scan_position != _END and len(self._fired_rows) < _FIRED_MAX:
+            self._fired_rows.update(due)
         await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
         return 0 if due and not self._commits.failed else CHECK_MS
 

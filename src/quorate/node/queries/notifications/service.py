@@ -61,14 +61,14 @@ class NotificationService:
         self.expiries = Expiries(node, self.announce)
         self.interest = 0
         self._leases: dict[int, _Lease] = {}
-        self._queued: list[Changed] = []
+        self._queued_changes: list[Changed] = []
         self._doubt_ends_ms = 0.0
         self._task = node.ports.tasks.add("notification-leases", self._tick)
         self._confirmed = 0
         """The part of this node's interest that the members know."""
         self._sequences: dict[int, int] = {}
         """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
-        self._answered: set[int] = set()
+        self._answered_members: set[int] = set()
         self._metadata = node.view.metadata
         dispatch = node.peers.dispatch
         dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
@@ -104,14 +104,14 @@ class NotificationService:
     # --- Announcing ---
 
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
-        published = self._published(bucket, events) if self.interest & SUBSCRIBES else {}
+        published = self._events_to_publish(bucket, events) if self.interest & SUBSCRIBES else {}
         changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
         if changes or self.interest & TRACKS:
-            if not self._queued:
+            if not self._queued_changes:
                 self._ports.scheduler.call_soon(self._send)
-            self._queued += changes or [Changed(bucket, key, client)]
+            self._queued_changes += changes or [Changed(bucket, key, client)]
 
-    def _published(self, bucket: bytes, events: Iterable[Event]) -> dict[bytes, bytes]:
+    def _events_to_publish(self, bucket: bytes, events: Iterable[Event]) -> dict[bytes, bytes]:
         """Return the events that the settings ask for, each with its channels."""
         letters = self.settings.events
         if feed_in(self._view.metadata.indexes.get(bucket, ())):
@@ -130,7 +130,7 @@ class NotificationService:
         self._doubt_ends_ms = self._ports.clock.monotonic_ms() + _DOUBT_MS
 
     def _send(self) -> None:
-        queued, self._queued, transport = self._queued, [], self._ports.transport
+        queued, self._queued_changes, transport = self._queued_changes, [], self._ports.transport
         for begin in range(0, len(queued), CHANGES_PER_MESSAGE):
             message = KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE])
             for member, lease in self._leases.items():
@@ -188,7 +188,7 @@ class NotificationService:
         interest = 0 if self._front_end is None else self._front_end.interest()
         self._confirmed &= interest
         if not interest:
-            self._answered = set()
+            self._answered_members = set()
             reply()
             return
         own = self._ports.number
@@ -196,9 +196,9 @@ class NotificationService:
         others = list(filter(self._peers.usable, self._view.other_numbers))
 
         def done(answers: Answers) -> None:
-            writers = self._answered.union(others, *[answer.usable for answer in answers.values()])
-            self._answered = set(answers)
-            if writers - self._answered - {own}:
+            writers = self._answered_members.union(others, *[answer.usable for answer in answers.values()])
+            self._answered_members = set(answers)
+            if writers - self._answered_members - {own}:
                 self._lose()
             self._confirmed = interest & self._leases[own].interest if own in self._leases else 0
             reply()

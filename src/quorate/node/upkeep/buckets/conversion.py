@@ -36,9 +36,9 @@ from quorate.replica.streamer import Chunk, Copy, Pace, Range, RangeStreamer, ra
 from quorate.replica.tombstones.messages import HoldsReply
 from quorate.values.collections.puts import without_older
 from quorate.values.conversion_rules import (
+    converted_record,
     revived_members_before,
     revives_elements,
-    settled,
     without_revived_elements,
 )
 from quorate.values.intent_types import Pending
@@ -104,7 +104,7 @@ class Conversion(Component):
             await self._wait_to_continue(rank, RETRY_MS)
         await self._spread_hints(rank, pace)
         async for chunk in self._streamer.records(self._ranges(bucket), pace):
-            await self._spread_all(await self._unsettled(self._to_convert(chunk), rank), rank)
+            await self._spread_all(await self._unconverted_copies(self._to_convert(chunk), rank), rank)
 
     async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
@@ -142,7 +142,7 @@ class Conversion(Component):
     def _to_convert(self, chunk: Chunk) -> list[Copy]:
         return [copy for copy in chunk.copies if self._is_converted(copy.key) and _is_record(copy.body)]
 
-    async def _unsettled(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
+    async def _unconverted_copies(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
         """The `copies` that still need work: some replica lacks that exact record, or the record must be rewritten."""
         found = {copy.key: copy for copy in copies if self._must_change(copy)}
         shared: dict[int, list[Copy]] = {}
@@ -166,25 +166,25 @@ class Conversion(Component):
         entries = [(copy.key, copy.digest) for copy in copies]
         return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
 
-    def _settled(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
+    def _convert_record(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
         """Rewrite `body` so that every mode of `conflicts` reads the same value. Returns None for a `conflicts=none`
         record without concurrent versions, because a rewrite would drop its Paxos ballot."""
         bucket, record = self._view.bucket_of(key), decode_record(body)
         if bucket.serialised and len(record.siblings) < 2:
             return None
-        return settled(record, bucket.properties.conflicts, now_ms)
+        return converted_record(record, bucket.properties.conflicts, now_ms)
 
     def _is_settled(self, key: bytes, body: bytes) -> bool:
         now_ms = self._ports.clock.wall_ms()
-        record = self._settled(key, body, now_ms)
+        record = self._convert_record(key, body, now_ms)
         if record is None:
             return True
         return encode_record(record) == body and not revives_elements(record, now_ms) and not attempts_in_doubt(record)
 
     async def _write_settled(self, key: bytes, body: bytes, version: int, rank: RingRank) -> bool:
-        """Rewrite `body` with `_settled`, and send the result to all replicas. True if all have merged it."""
+        """Rewrite `body` with `_convert_record`, and send the result to all replicas. True if all have merged it."""
         now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
-        record = self._settled(key, body, now_ms)
+        record = self._convert_record(key, body, now_ms)
         if record is None:
             return await self._write(key, body, version)
         trimmed = await without_revived(pages, key, record, now_ms)
@@ -213,7 +213,7 @@ class Conversion(Component):
         The record is read back after the merge. So if two members send different copies of one key concurrently, at
         least one of them converts a record that includes both.
         """
-        key, version, copy = copy.key, self._view.version, self._refreshed(copy)
+        key, version, copy = copy.key, self._view.version, self._reread_if_paged(copy)
         if self._view.bucket_of(key).serialised:
             finished = await self._without_transactions(copy, version)
             return finished is not None and await self._write_settled(key, finished, version, rank)
@@ -236,7 +236,7 @@ class Conversion(Component):
         may_write = is_certain and self._rank == rank
         return may_write and await self._write_settled(key, encode_record(record), version, rank)
 
-    def _refreshed(self, copy: Copy) -> Copy:
+    def _reread_if_paged(self, copy: Copy) -> Copy:
         """Reread `copy` if it is a large collection: its contents are stored in separate pages, which may have been
         freed since the scan. A hint's pages are not freed, so a hint is returned unchanged."""
         if copy.hint is not None or not may_be_paged(copy.body):

@@ -49,7 +49,7 @@ class DroppedBuckets(Component):
         self._finished = 0
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
-        self._passed = (0, 0)
+        self._last_pass_versions = (0, 0)
         """The ring versions that the last complete pass saw: of the latest bucket deletion, and up to which all members
         had finished transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
@@ -71,20 +71,20 @@ class DroppedBuckets(Component):
         if not self._view.has_bucket_epochs:
             return None
         if self._view.serves and not self._read_only_mode.broken:
-            await self._look()
+            await self._run_due_pass()
         return RETRY_MS
 
-    async def _look(self) -> None:
+    async def _run_due_pass(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
         if view.has_registers and view.drained_version < self._finished:
             await self._ask_members()
         state = (view.bucket_epochs.changed, view.drained_version)
-        if state == self._passed and now_ms < self._due_ms:
+        if state == self._last_pass_versions and now_ms < self._due_ms:
             return
-        if await self._pass():
-            interval_ms = PASS_INTERVAL_MS if state == self._passed else LATE_RECORDS_MS
+        if await self._remove_dropped_records():
+            interval_ms = PASS_INTERVAL_MS if state == self._last_pass_versions else LATE_RECORDS_MS
             self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
-            self._passed, self._finished = state, state[0]
+            self._last_pass_versions, self._finished = state, state[0]
 
     async def _ask_members(self) -> None:
         members = self._view.other_numbers
@@ -94,7 +94,7 @@ class DroppedBuckets(Component):
                 finished = min([self._finished, *(reply.finished for reply in found.values())])
                 self._view.drained_version = max(self._view.drained_version, finished)
 
-    async def _pass(self) -> bool:
+    async def _remove_dropped_records(self) -> bool:
         """Remove the records of all deleted or replaced buckets. False if the pass must be repeated."""
         complete = await self._storage.tails.applied(ALL_BUCKETS)
         async for prefix in self._streamer.buckets():

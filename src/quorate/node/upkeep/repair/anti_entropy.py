@@ -54,12 +54,12 @@ class NodeAntiEntropy(AntiEntropy):
 
     async def hold(self) -> None:
         """Wait for the running exchange to end, and begin no periodic one until `release`."""
-        self._held = True
-        while self.exchanging:
+        self._is_paused = True
+        while self.is_exchanging:
             await pause(self._ports, TICK_MS)
 
     def release(self) -> None:
-        self._held = False
+        self._is_paused = False
 
     # --- plans ---
 

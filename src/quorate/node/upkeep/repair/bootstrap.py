@@ -57,9 +57,9 @@ class PlanBootstrap(Component):
         self.waiting: dict[Part, dict[int, bool]] = {}
         """For each unfinished partition, maps each member compared so far to whether that member's copy was
         complete."""
-        self._compared: dict[Part, bool] = {}
-        """The partitions whose comparison has just finished, and that `_look_at_compared` has yet to check."""
-        self._concerned = False
+        self._just_compared: dict[Part, bool] = {}
+        """The partitions whose comparison has just finished, and that `_finish_just_compared` has yet to check."""
+        self._has_work = False
         """True if the current plan requires this node to copy or convert any data."""
         self.urgent = False
         """True if a source that this node still needs is reachable. Anti-entropy then runs without pauses."""
@@ -67,9 +67,9 @@ class PlanBootstrap(Component):
         self._given_ms = 0.0
         """When this node last received a complete partition."""
         self._waits_for_first = True
-        self._converted: RingRank = NOT_BOOTSTRAPPED
+        self._converted_rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the last plan for which this node has converted its records to a bucket's new `conflicts` mode."""
-        self._noted = False
+        self._is_saved = False
         """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
         self._began_records = self._began_bytes = 0
         node.ports.tasks.add(
@@ -118,14 +118,14 @@ class PlanBootstrap(Component):
         """Start the bootstrap if the new ring begins the stage READ_OLD, and drop it if that stage is over."""
         transition = self._view.ring.transition
         if transition is None or transition.stage != Stage.READ_OLD:
-            self.waiting, self.total, self.urgent, self._concerned = {}, 0, False, False
+            self.waiting, self.total, self.urgent, self._has_work = {}, 0, False, False
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
         if rank in (self._rank, self.bootstrapped):
             return
-        self._rank, self._noted = rank, False
+        self._rank, self._is_saved = rank, False
         self.waiting = {part: {} for part in self._parts()}
-        self._concerned = bool(self.waiting) or self._view.converting is not None
+        self._has_work = bool(self.waiting) or self._view.converting is not None
         for scheme, partition in list(self.waiting):
             sources = _sources(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
@@ -135,7 +135,7 @@ class PlanBootstrap(Component):
         self._waits_for_first = True
         self._began_records = self._ports.counters.get("records_received_in_repair", 0)
         self._began_bytes = self._ports.counters.get("exchange_bytes", 0)
-        self.urgent = self._look_at(list(self.waiting))
+        self.urgent = self._finish_if_complete(list(self.waiting))
         self.total = len(self.waiting)
         if self.waiting:
             log.info("bootstrapping or comparing %d partitions", self.total)
@@ -161,26 +161,26 @@ class PlanBootstrap(Component):
             compared[peer] = whole
             if whole:
                 self._given_ms = self._ports.clock.monotonic_ms()
-            if not self._compared:
-                self._ports.scheduler.call_soon(self._look_at_compared)
-            self._compared[n, partition] = True
+            if not self._just_compared:
+                self._ports.scheduler.call_soon(self._finish_just_compared)
+            self._just_compared[n, partition] = True
 
     def on_converted(self, rank: RingRank) -> None:
         """Record that this node has converted its records to a bucket's new `conflicts` mode. `rank` identifies the
         plan."""
-        self._converted = rank
+        self._converted_rank = rank
         self._finish()
 
-    def _look_at_compared(self) -> None:
+    def _finish_just_compared(self) -> None:
         """Check which of the partitions just compared are finished. They are batched, since thousands can end
         together."""
-        compared, self._compared = self._compared, {}
-        self._look_at([part for part in compared if part in self.waiting])
+        compared, self._just_compared = self._just_compared, {}
+        self._finish_if_complete([part for part in compared if part in self.waiting])
 
     def _tick(self) -> float:
         if self._ports.clock.monotonic_ms() - self._given_ms >= FIRST_AWAITED_MS:
             self._waits_for_first = False
-        self.urgent = self._look_at(list(self.waiting))
+        self.urgent = self._finish_if_complete(list(self.waiting))
         return CHECK_INTERVAL_MS
 
     def _awaited(self, parts: Collection[Part]) -> dict[Part, list[int]]:
@@ -211,7 +211,7 @@ class PlanBootstrap(Component):
             found[part] = known[alike]
         return found
 
-    def _look_at(self, parts: Collection[Part]) -> bool:
+    def _finish_if_complete(self, parts: Collection[Part]) -> bool:
         """Mark as finished those `parts` that need no more comparisons. True if one of the others has a reachable
         source."""
         in_reach = False
@@ -225,11 +225,11 @@ class PlanBootstrap(Component):
 
     def _finish(self) -> None:
         """If all partitions are finished, record that durably, and then report it."""
-        if self.waiting or not self._concerned or self._noted or self._read_only_mode.reason:
+        if self.waiting or not self._has_work or self._is_saved or self._read_only_mode.reason:
             return
-        if self._view.converting is not None and self._converted != self._rank:
+        if self._view.converting is not None and self._converted_rank != self._rank:
             return
-        rank, self._noted = self._rank, True
+        rank, self._is_saved = self._rank, True
         seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
         log.info("finished the bootstrap for the plan of ring version %d in %.1f s", rank[1], seconds)
 
@@ -243,7 +243,7 @@ class PlanBootstrap(Component):
             self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, sealed(msgspec.msgpack.encode(rank)))])
             self._ports.engine.sync(synced)
         except StorageError as error:
-            self._noted = False
+            self._is_saved = False
             log.error("could not record the end of the bootstrap: %s", error)
 
     # --- for people ---

@@ -50,7 +50,7 @@ class Repair(Component):
         self._damaged = self._verified = 0
         self._progress = {member: {"state": "waiting"} for member in self._view.other_numbers if self._shares(member)}
         self._began_ms = self._ended_ms = self._ports.clock.monotonic_ms()
-        run(self._pass())
+        run(self._run_pass())
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
         """Reply with the repair's progress. During a repair the reply is delayed briefly, so a client can poll in a
@@ -81,7 +81,7 @@ class Repair(Component):
         n_values = [view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
         return any(found.stores and member in found.partners for n in n_values for found in view.placements_of(n))
 
-    async def _pass(self) -> None:
+    async def _run_pass(self) -> None:
         await self._anti_entropy.hold()
         try:
             if await self._verify():
@@ -126,7 +126,7 @@ class Repair(Component):
                 peer.update(state="unreachable", reason="it is not connected, or does not answer")
                 return
             stored = self._bucket and self._view.bucket_epochs.live(self._bucket)
-            exchange = self._anti_entropy.exchange(member, self._note, stored)
+            exchange = self._anti_entropy.exchange(member, self._on_exchange, stored)
             received, sent = peer["received"], peer["sent"]
             self._show(peer, exchange.figures, received, sent)
             figures = await self._anti_entropy.exchange_with(exchange)
@@ -152,7 +152,7 @@ class Repair(Component):
             sent=sent + figures.sent,
         )
 
-    def _note(self, member: int, found: list[PartitionFigures]) -> None:
+    def _on_exchange(self, member: int, found: list[PartitionFigures]) -> None:
         peer = self._progress[member]
         peer["compared"] = peer.get("compared", 0) + len(found)
         if not self._bucket:

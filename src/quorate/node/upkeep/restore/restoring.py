@@ -48,7 +48,7 @@ from quorate.node.upkeep.buckets.conversion import without_revived
 from quorate.node.upkeep.restore.block_writes import BlockWrites
 from quorate.replica.streamer import RangeStreamer, range_of
 from quorate.replica.tombstones.stamps import time_of
-from quorate.values.conversion_rules import revives_elements, settled
+from quorate.values.conversion_rules import converted_record, revives_elements
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.pages.layout import is_paged, paged_bytes
 from quorate.values.pages.page_set import is_page
@@ -70,7 +70,7 @@ because the restore may be meant to refill it."""
 _BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
 
 
-class Restoring(Component):
+class RestoreService(Component):
     """Implements `interface.store.Store.begin_restore`, `restore` and `hold_writes`."""
 
     def __init__(self, node: NodeContext) -> None:
@@ -89,13 +89,13 @@ class Restoring(Component):
         elif refusal := self._refusal():
             reply(refusal)
         else:
-            self._storage.epochs.pass_over(known_epoch, lambda: run(self._look(bucket), reply))
+            self._storage.epochs.pass_over(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
 
     def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         held = self._node.write_holds.hold(bucket, duration_ms)
         reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
 
-    async def _look(self, bucket: bytes) -> Admin | Failure:
+    async def _report_emptiness(self, bucket: bytes) -> Admin | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
         if refusal := self._refusal():
             return refusal
@@ -139,7 +139,7 @@ class Restoring(Component):
                 return True
         return False
 
-    def take(
+    def restore_records(
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
         def done(result: Admin | Failure) -> None:
@@ -152,9 +152,9 @@ class Restoring(Component):
             reply(_BUSY)
         else:
             self._batches += 1
-            run(self._take(records, source), done)
+            run(self._restore_batch(records, source), done)
 
-    async def _take(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
+    async def _restore_batch(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
         if self._sends_blocks():
             await self._load.transfers.step()
         else:
@@ -174,7 +174,7 @@ class Restoring(Component):
             return Failure("caller", is_read_only(bucket_name(read_only[0])))
         try:
             now_ms = self._ports.clock.wall_ms()
-            writes = [_Restored(self._view, record, now_ms) for record in records if not is_page(record[2])]
+            writes = [_RestoredWrite(self._view, record, now_ms) for record in records if not is_page(record[2])]
             self._take_pages(records, writes)
         except StorageError as error:
             return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
@@ -189,7 +189,7 @@ class Restoring(Component):
             return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
         return await self._send(writes, sent)
 
-    async def _drop_revived(self, writes: list[_Restored], now_ms: int) -> bool:
+    async def _drop_revived(self, writes: list[_RestoredWrite], now_ms: int) -> bool:
         """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
         (`node.upkeep.buckets.conversion`). False if that fails."""
         for write in writes:
@@ -197,10 +197,10 @@ class Restoring(Component):
                 record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
                 if record is None:
                     return False
-                write.become(record)
+                write.set_record(record)
         return True
 
-    async def _send(self, writes: list[_Restored], sent: list[_Restored]) -> Admin | Failure:
+    async def _send(self, writes: list[_RestoredWrite], sent: list[_RestoredWrite]) -> Admin | Failure:
         """Send the records in `sent` to their replicas. The reply counts the outcomes of all `writes`, including those
         that were not sent."""
         table = self._view.bucket_epochs
@@ -209,7 +209,7 @@ class Restoring(Component):
         else:
             stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
         if all(stored):
-            counted = await self._counted(writes)
+            counted = await self._count_outcomes(writes)
             # Count the records that did not reach every replica. Only `bucket load` needs this, so count only those for
             # bucket contents that clients cannot see yet.
             missed = sum([write.is_missed and not table.is_live(write.name[0]) for write in writes])
@@ -217,11 +217,13 @@ class Restoring(Component):
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
-    async def _mergeable(self, writes: list[_Restored], source: Source, now_ms: int) -> list[_Restored] | None:
+    async def _mergeable(
+        self, writes: list[_RestoredWrite], source: Source, now_ms: int
+    ) -> list[_RestoredWrite] | None:
         """Read the replicas' copies of each key, and return the `writes` that may be merged with them. None if too few
         replicas answer, or the ring has changed."""
         version = self._view.version
-        found: list[_Restored] = []
+        found: list[_RestoredWrite] = []
         for first in range(0, len(writes), READS_AT_ONCE):
             await self._load.transfers.step()
             if not await self._storage.tails.applied(ALL_BUCKETS):
@@ -237,11 +239,13 @@ class Restoring(Component):
                 if not may_merge(write.record, source, copies, write.bucket.serialised):
                     continue
                 found.append(write)
-                if not await self._spare_live_elements(write, copies, version, now_ms):
+                if not await self._keep_extended_elements(write, copies, version, now_ms):
                     return None
         return found
 
-    async def _spare_live_elements(self, write: _Restored, copies: list[Record], version: int, now_ms: int) -> bool:
+    async def _keep_extended_elements(
+        self, write: _RestoredWrite, copies: list[Record], version: int, now_ms: int
+    ) -> bool:
         """Keep the expired collection elements in `write` if a replica has extended their TTL. Returns False if that is
         unknown, because a replica did not answer."""
         record = write.reviving
@@ -254,13 +258,13 @@ class Restoring(Component):
             return True
         return all(member in replies and replies[member].status in _ANSWERS for member in others)
 
-    def _asked_for_copies(self, write: _Restored, version: int, members: Sequence[int]) -> Wait[Any]:
+    def _asked_for_copies(self, write: _RestoredWrite, version: int, members: Sequence[int]) -> Wait[Any]:
         """Read the key's record directly from `members`. A normal get could delete the key as expired, although the
         backup has a longer TTL for it."""
         others = [member for member in members if self._peers.usable(member)]
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
-    def _copies(self, write: _Restored, replies: dict[int, Any]) -> list[Record] | None:
+    def _copies(self, write: _RestoredWrite, replies: dict[int, Any]) -> list[Record] | None:
         """Decode the replicas' records of a key, including this node's. None if the replicas that did not answer form a
         write quorum, since they could hold an acknowledged write that the others lack."""
         bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
@@ -272,16 +276,16 @@ class Restoring(Component):
             bodies[self._ports.number] = b""
         except StorageError:
             return None
-        if write.is_on_enough([member for member in write.placement.write_replicas if member not in bodies]):
+        if write.has_enough_replicas([member for member in write.placement.write_replicas if member not in bodies]):
             return None
         return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
 
     def _sends_blocks(self) -> bool:
         return not self._view.region_of
 
-    async def _stored_in_blocks(self, writes: list[_Restored]) -> list[bool]:
+    async def _stored_in_blocks(self, writes: list[_RestoredWrite]) -> list[bool]:
         """Send the records to all their replicas. Returns, in any order, whether each has reached enough of them."""
-        groups: dict[tuple[BucketView, Placement], list[_Restored]] = {}
+        groups: dict[tuple[BucketView, Placement], list[_RestoredWrite]] = {}
         for write in writes:
             groups.setdefault((write.bucket, write.placement), []).append(write)
         blocks: dict[int, list[tuple[bytes, bytes]]] = {}
@@ -293,13 +297,13 @@ class Restoring(Component):
         not_new = {key for keys in found.values() for key in keys}
         stored: list[bool] = []
         for (_, placement), group in groups.items():
-            stored += [group[0].is_on_enough(list(found))] * len(group)
+            stored += [group[0].has_enough_replicas(list(found))] * len(group)
             is_missed = not all(member in found for member in placement.write_replicas)
             for write in group:
                 write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
         return stored
 
-    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_Restored]) -> None:
+    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_RestoredWrite]) -> None:
         """Store the pages of large collections, and keep them until the replicas have fetched them.
 
         In a backup, pages come before the record that refers to them. Raises `StorageError`, `msgspec.DecodeError`.
@@ -313,7 +317,7 @@ class Restoring(Component):
             if write.is_paged:
                 pages.require(write.key, write.record)
 
-    async def _counted(self, writes: list[_Restored]) -> Admin | Failure:
+    async def _count_outcomes(self, writes: list[_RestoredWrite]) -> Admin | Failure:
         """Read the restored keys back, and count how many have each `merged_backups.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
@@ -337,16 +341,16 @@ class Restoring(Component):
             await pause(self._ports, failures * _BUSY.retry_after_ms)
         return Admin({"restored": 0, **+outcomes})
 
-    def _read(self, write: _Restored) -> Wait[GetResult | Failure]:
+    def _read(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties
         r = write.bucket.n if self._may_miss_leader(write) else max(properties.r, properties.n - properties.w + 1)
         return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
 
-    def _may_miss_leader(self, write: _Restored) -> bool:
+    def _may_miss_leader(self, write: _RestoredWrite) -> bool:
         """True if a `conflicts=none` record must be confirmed by its group's leader (`node.consistent.groups.path`)."""
         return write.is_missed and write.bucket.serialised and self._view.bucket_epochs.is_live(write.name[0])
 
-    async def _stored(self, write: _Restored) -> bool:
+    async def _stored(self, write: _RestoredWrite) -> bool:
         """Send the record to all its replicas. True if enough of them have stored it."""
         key, body, bucket, placement = write.key, write.body, write.bucket, write.placement
         others = [member for member in placement.other_write_replicas if self._peers.usable(member)]
@@ -357,7 +361,7 @@ class Restoring(Component):
         self._cross_region.send(key, body, bucket.flags, placement)
         members = [*stored_by, self._ports.number] if any(here) else stored_by
         write.is_missed = not all(member in members for member in placement.write_replicas)
-        return write.is_on_enough(members)
+        return write.has_enough_replicas(members)
 
     def _refusal(self) -> Failure | None:
         reason = self._read_only_mode.reason or ("" if self._view.serves else "it is starting")
@@ -375,7 +379,7 @@ def _timeout_ms(size_bytes: int) -> int:
     return min(WRITE_TIMEOUT_MS + size_bytes // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
 
 
-class _Restored:
+class _RestoredWrite:
     """One record of a backup, adapted to its bucket in this cluster, with its replicas."""
 
     __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
@@ -394,9 +398,9 @@ class _Restored:
         reappear. Those elements must then be removed before it is sent. Otherwise None."""
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
-            kept = settled(record, "siblings", now_ms)
+            kept = converted_record(record, "siblings", now_ms)
             self.reviving = kept if revives_elements(kept, now_ms) else None
-            body = encode_record(self._resolved(kept))
+            body = encode_record(self._resolve_siblings(kept))
         elif trace and self.bucket.serialised:
             body = encode_register(record, NO_BALLOT, trace=trace)
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(name, key)))
@@ -411,16 +415,16 @@ class _Restored:
         self.is_new = False
         """True if no replica held the key before. No newer write can then hide the record, so it is not read back."""
 
-    def _resolved(self, record: Record) -> Record:
+    def _resolve_siblings(self, record: Record) -> Record:
         return resolve_last_write_wins(record) if self.bucket.last_write_wins else record
 
-    def become(self, record: Record) -> None:
+    def set_record(self, record: Record) -> None:
         """Replace the record to restore by `record`, reduced to its winner in a last-write-wins bucket."""
-        self.record = self._resolved(record)
+        self.record = self._resolve_siblings(record)
         self.body = encode_record(self.record)
         self.is_paged = is_paged(self.record)
 
-    def is_on_enough(self, members: Sequence[int]) -> bool:
+    def has_enough_replicas(self, members: Sequence[int]) -> bool:
         """True if `members` include a write quorum for this key. During a ring change, both the old and the new
         replicas need one. If there are fewer replicas than w, all of them are needed."""
         sides = self.placement.sides or (self.placement.write_replicas,)

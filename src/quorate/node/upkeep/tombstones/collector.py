@@ -42,7 +42,7 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run, survive
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.tombstones.rules import collectable, collected
+from quorate.node.upkeep.tombstones.rules import after_collection, collectable
 from quorate.node.upkeep.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.storage.commit_queue import no_waiter
@@ -86,7 +86,7 @@ class TombstoneCollector(Component):
         """`guests()` returns True while a node that has left the cluster is still connected, and so may hand over old
         records."""
         super().__init__(node)
-        self._guests = guests
+        self._has_former_members = guests
         self.waiting = WaitingProofs()
         self._first_questions = _InFlight(node.ports)
         self._second_questions = _InFlight(node.ports)
@@ -190,7 +190,7 @@ class TombstoneCollector(Component):
     async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
         """The `entries` that every member has confirmed, including this one. Raises `StorageError`."""
         await self._warm(entries)
-        others, version = self._others(), terms.ring_version
+        others, version = self._other_members(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
         if out_of_reach or self._read_only_mode.broken or self._view.version != version:
             self._prevented_by = out_of_reach
@@ -206,7 +206,7 @@ class TombstoneCollector(Component):
         found = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
         self._prevented_by = [member for member in others if member not in found or found[member].status != Status.OK]
         if latest_ms := max((reply.latest_ms for reply in found.values()), default=0):
-            self._storage.stamps.heard(partitions_of(entries), latest_ms)
+            self._storage.stamps.observe_time(partitions_of(entries), latest_ms)
         places = own.places
         for member in others:
             confirmed = _confirmed(found, member)
@@ -216,7 +216,7 @@ class TombstoneCollector(Component):
     def _warm(self, entries: list[Entry]) -> Wait[bool]:
         return self._storage.cold_reads.records([key for key, _ in entries], writes=True)
 
-    def _others(self) -> Sequence[int]:
+    def _other_members(self) -> Sequence[int]:
         """The other members that must confirm: all of them, reachable or not."""
         return self._view.other_numbers
 
@@ -292,7 +292,7 @@ class TombstoneCollector(Component):
         `StorageError`."""
         partitions, stamp, stamps = partitions_of(message.entries), message.stamp, self._storage.stamps
         now_ms = self._ports.clock.monotonic_ms()
-        if self._guests():
+        if self._has_former_members():
             return CollectReply(message.id, Status.NOT_READY, [])
         if message.again:
             quiet_ms = now_ms - self._confirmed_ms.pop((member, stamp), now_ms)
@@ -341,7 +341,7 @@ class TombstoneCollector(Component):
                 found = self._storage.commits.get_many([entries[place][0] for place in run_of_places])
                 places += [place for place, stored in zip(run_of_places, found, strict=True) if stored is None]
                 continue
-            for place, stored in self._unchanged(entries, run_of_places, bucket):
+            for place, stored in self._unchanged_records(entries, run_of_places, bucket):
                 if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
                     places.append(place)
         hints = self._storage.hints
@@ -357,7 +357,7 @@ class TombstoneCollector(Component):
         for bucket, replicas, run_of_places in self._runs(entries):
             if self._ports.number not in replicas:
                 continue
-            found = self._unchanged(entries, run_of_places, bucket)
+            found = self._unchanged_records(entries, run_of_places, bucket)
             if whole and not bucket.serialised:
                 # Deduplicate by key: removing a key twice would corrupt the hash tree.
                 for key, (place, stored) in {entries[one[0]][0]: one for one in found}.items():
@@ -375,7 +375,7 @@ class TombstoneCollector(Component):
         record, storage = _decoded(stored), self._storage
         if record is None:
             return False
-        left = collected(record, horizon_ms)
+        left = after_collection(record, horizon_ms)
         if left is record or (left is not None and bucket.serialised):
             return False  # A conflicts=none record is removed only as a whole.
         self._ports.count("siblings_collected", len(record.siblings) - (len(left.siblings) if left is not None else 0))
@@ -397,7 +397,9 @@ class TombstoneCollector(Component):
             yield bucket, bucket.placement_of(key).all_replicas, range(first, end)
             first = end
 
-    def _unchanged(self, entries: Sequence[Entry], places: range, bucket: BucketView) -> list[tuple[int, Stored]]:
+    def _unchanged_records(
+        self, entries: Sequence[Entry], places: range, bucket: BucketView
+    ) -> list[tuple[int, Stored]]:
         """Read the `entries` at the indexes `places`, and return (index, record) for each that still has its listed
         digest. Damaged records, and records that an open transaction or a group's tail needs, are left out."""
         read = self._storage.records.read_many([entries[place][0] for place in places])

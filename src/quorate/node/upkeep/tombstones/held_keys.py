@@ -23,10 +23,10 @@ from quorate.replica.tombstones.stamps import NONE, Stamps
 
 class HeldKeys(Component):
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet` is `MissedCollections.meet`. If the peer says that it has missed a purge of tombstones, `meet` checks
-        whether this node has missed it too."""
+        """`meet` is `MissedCollections.merge_stamps`. If the peer says that it has missed a purge of tombstones, `meet`
+        checks whether this node has missed it too."""
         super().__init__(node)
-        self._meet = meet
+        self._merge_stamps = meet
         self._streamer = RangeStreamer(node.parts)
         node.peers.dispatch.register(
             {HoldsAsk: self.on_holds_ask, HoldsTreesAsk: self.on_holds_ask, HoldsReply: node.peers.dispatch.on_reply}
@@ -52,12 +52,12 @@ class HeldKeys(Component):
             return await self._confirm(message.id, places)
         partitions = partitions_of(message.entries)
         if message.stamp:
-            self._meet(dict.fromkeys(partitions, (0, message.stamp)))
-        if not all(self._can_tell(partition, bool(message.stamp)) for partition in partitions):
+            self._merge_stamps(dict.fromkeys(partitions, (0, message.stamp)))
+        if not all(self._can_answer_for(partition, bool(message.stamp)) for partition in partitions):
             confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
             return HoldsReply(message.id, Status.NOT_READY, [], confirmed)
         try:
-            places = await self._held(message.entries)
+            places = await self._held_indexes(message.entries)
         except StorageError:
             return refusal
         if message.ring_version != self._view.version:
@@ -71,11 +71,11 @@ class HeldKeys(Component):
 
     def _holds_tree(self, partition: int, scheme: int, root: int) -> bool:
         trees = self._storage.trees
-        if not trees.ready(partition, scheme) or not self._can_tell(partition, False):
+        if not trees.ready(partition, scheme) or not self._can_answer_for(partition, False):
             return False
         return self._view.placements_of(scheme)[partition].stores and trees.root(partition, scheme) == root
 
-    def _can_tell(self, partition: int, strictly: bool) -> bool:
+    def _can_answer_for(self, partition: int, strictly: bool) -> bool:
         """True if this node's answer for `partition` can be trusted.
 
         `strictly` means that the peer was restored from a backup, and will delete each old record that no replica
@@ -84,9 +84,9 @@ class HeldKeys(Component):
         """
         return partition not in (self._storage.stamps.missed if strictly else self._bootstrap.held_back)
 
-    async def _held(self, entries: list[tuple[bytes, int]]) -> list[int]:
+    async def _held_indexes(self, entries: list[tuple[bytes, int]]) -> list[int]:
         """The indexes of the `entries` that this node holds as a replica. Raises `StorageError`."""
         digests: dict[bytes, int] = {}
-        async for chunk in self._streamer.named([key for key, _ in entries if self._view.placement_of(key).stores]):
+        async for chunk in self._streamer.read_keys([key for key, _ in entries if self._view.placement_of(key).stores]):
             digests |= {copy.key: copy.digest for copy in chunk.copies}
         return [place for place, (key, digest) in enumerate(entries) if digests.get(key) == digest]

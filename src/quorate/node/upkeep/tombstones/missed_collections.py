@@ -68,7 +68,7 @@ class MissedCollections(Component):
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
         self._introductions = introductions
-        self._has_met = False
+        self._has_connected = False
         """True once this process has connected to a peer. Before that, it cannot have sent old records to any node, so
         cleaning need not wait."""
         self._due_ms = 0.0
@@ -78,21 +78,21 @@ class MissedCollections(Component):
         self._task = node.ports.tasks.add(
             "missed-deletes", self._clean_if_due, progress=lambda: f"partitions left: {len(node.bootstrap.held_back):,}"
         )
-        self._eldest: dict[int, bool] = {}
+        self._newest_backup_partitions: dict[int, bool] = {}
         """The partitions whose replicas were all restored, this node from the newest backup. It keeps its records in
         them, and needs no bootstrap."""
         self._properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
-        self._missed: list[bytes] = []
+        self._missed_flags: list[bytes] = []
         """The stored flags that are set. Each marks a missed change of buckets, so all partitions must be cleaned."""
 
     def load(self) -> None:
         """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
-        self._missed = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
-        missed = range(self._view.ring.partitions) if self._missed else self._storage.stamps.missed
+        self._missed_flags = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
+        missed = range(self._view.ring.partitions) if self._missed_flags else self._storage.stamps.missed
         self._hold_back(list(missed))
 
     def on_ring(self) -> None:
@@ -107,7 +107,7 @@ class MissedCollections(Component):
         if not (converted or planned or freed):
             return
         flags = [flag for flag, is_set in ((CONVERSION_KEY, True), (PLAN_KEY, planned), (FREEING_KEY, freed)) if is_set]
-        self._missed += [flag for flag in flags if flag not in self._missed]
+        self._missed_flags += [flag for flag in flags if flag not in self._missed_flags]
         try:
             self._hold_back(list(range(self._view.ring.partitions)))
             self._ports.engine.write([(Space.META, flag, b"1") for flag in flags])
@@ -126,25 +126,29 @@ class MissedCollections(Component):
     def on_state(self, peer: int, state: StoreState) -> None:
         """Compare stamps with a peer that has connected. Raises `StorageError`."""
         self._ring_versions[peer] = state.ring_version
-        if self._ports.number == FOUNDER and not state.empty and self._storage.stamps.compare_alone(state.stamps):
+        if (
+            self._ports.number == FOUNDER
+            and not state.empty
+            and self._storage.stamps.reset_single_node_stamps(state.stamps)
+        ):
             self._storage.commits.wait(False, no_waiter, None)
-        self.meet(state.stamps)
+        self.merge_stamps(state.stamps)
 
-    def meet(self, stamps: Mapping[int, Stamps]) -> None:
+    def merge_stamps(self, stamps: Mapping[int, Stamps]) -> None:
         """Merge a peer's stamps. Take each partition out of service in which they show that this store has missed a
         collection. Raises `StorageError`."""
         now_ms = self._ports.clock.monotonic_ms()
         holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
-        news = self._storage.stamps.meet(stamps, 0 if holds_nothing else self._ports.number)
+        news = self._storage.stamps.merge_peer_stamps(stamps, 0 if holds_nothing else self._ports.number)
         if news:
             self._storage.commits.wait(False, no_waiter, None)
         missed = [partition for partition in news if partition in self._storage.stamps.missed]
         if missed:
-            self._due_ms = now_ms + (self._ports.options.collect_quiet_ms if self._has_met else 0)
+            self._due_ms = now_ms + (self._ports.options.collect_quiet_ms if self._has_connected else 0)
             self._hold_back(missed)
             self._ports.count("collections_missed_here", len(missed))
-            self._introductions.again()
-        self._has_met = True
+            self._introductions.reintroduce()
+        self._has_connected = True
 
     def _hold_back(self, partitions: list[int]) -> None:
         if not partitions:
@@ -153,7 +157,7 @@ class MissedCollections(Component):
             log.warning(
                 "this store is an older copy of itself: %s without it in %d of %d partitions, "
                 "which are compared with the other replicas before they are used",
-                "buckets were changed" if self._missed else "deleted data was forgotten",
+                "buckets were changed" if self._missed_flags else "deleted data was forgotten",
                 len(partitions),
                 self._view.ring.partitions,
             )
@@ -171,29 +175,29 @@ class MissedCollections(Component):
         return True
 
     async def _clean_if_due(self) -> float | None:
-        if not self._storage.stamps.missed and not self._missed:
+        if not self._storage.stamps.missed and not self._missed_flags:
             return None
         is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
         if is_due and not self._read_only_mode.broken:
-            await self._look()
+            await self._clean_partitions()
         return CHECK_INTERVAL_MS
 
-    async def _look(self) -> None:
+    async def _clean_partitions(self) -> None:
         """Try to clean each partition that is out of service, and return the cleaned ones to service."""
         for partition in list(self._bootstrap.held_back):
             if await self._without_old_copies(partition):
                 self._release(partition)
         self._catch_up()
-        if self._missed and not self._bootstrap.held_back:
+        if self._missed_flags and not self._bootstrap.held_back:
             # Use the commit queue, so that the flags stay on disk until the old records are removed.
-            while self._missed:
-                self._storage.commits.put_meta(self._missed.pop(), None)
+            while self._missed_flags:
+                self._storage.commits.put_meta(self._missed_flags.pop(), None)
             self._storage.commits.wait(False, no_waiter, None)
 
     def _release(self, partition: int) -> None:
         """Return a partition to service after it has been cleaned."""
         self._bootstrap.release(partition)
-        if self._eldest.pop(partition, False):
+        if self._newest_backup_partitions.pop(partition, False):
             self._bootstrap.finish(partition)
         if not self._bootstrap.held_back:
             self._peers.dispatch.unscreen()
@@ -230,19 +234,21 @@ class MissedCollections(Component):
         if not is_storage_key(key, self._view.ring.partitions):
             return False
         if (
-            FREEING_KEY in self._missed
+            FREEING_KEY in self._missed_flags
             and bucket_name(bucket_of_storage_key(key)) not in self._view.bucket_epochs.buckets
         ):
             return True
         try:
-            if self._missed and self._has_old_ballot(key, decode_register(body).ballot):
+            if self._missed_flags and self._has_old_ballot(key, decode_register(body).ballot):
                 return True
             return may_be_collected(decode_record(body), self._storage.stamps.missed.get(key[0] << 8 | key[1], 0))
         except msgspec.DecodeError:
             return False  # Keep the undecodable record. The periodic scan of all records (`sweep`) logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
-        precedes_plan = PLAN_KEY in self._missed and ballot.ring_version < (self._view.metadata.last_conversion or 0)
+        precedes_plan = PLAN_KEY in self._missed_flags and ballot.ring_version < (
+            self._view.metadata.last_conversion or 0
+        )
         return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
 
     async def _remove_unheld(self, partition: int, old: list[Copy]) -> bool:
@@ -252,7 +258,9 @@ class MissedCollections(Component):
         for copy in old:
             groups.setdefault(self._view.placement_of(copy.key).all_replicas, []).append(copy)
         for replicas, copies in groups.items():
-            kept = await self._kept(partition, replicas, [(copy.key, copy.digest) for copy in copies], version)
+            kept = await self._indexes_to_keep(
+                partition, replicas, [(copy.key, copy.digest) for copy in copies], version
+            )
             if kept is None or self._view.version != version:
                 return False
             for place, copy in enumerate(copies):
@@ -261,7 +269,7 @@ class MissedCollections(Component):
                     self._ports.count("old_copies_removed")
         return True
 
-    async def _kept(
+    async def _indexes_to_keep(
         self, partition: int, replicas: tuple[int, ...], entries: list[tuple[bytes, int]], version: int
     ) -> frozenset[int] | None:
         """Ask the other replicas about `entries`, and return the indexes of those that this node must keep. None if no
@@ -277,7 +285,7 @@ class MissedCollections(Component):
         if len(others) == len(replicas) or len(missed_more) < len(others):
             return None
         if others:
-            self._eldest[partition] = True
+            self._newest_backup_partitions[partition] = True
         return frozenset(range(len(entries)))
 
 

@@ -82,7 +82,7 @@ def collectable(record: Record, horizon_ms: int) -> bool:
     tombstones are being removed.
     """
     if record.elements:
-        return collected(record, horizon_ms) is not record
+        return after_collection(record, horizon_ms) is not record
     if len(record.siblings) == 1:
         return dead_since_ms(record.siblings[0]) < horizon_ms
     return min(_dead_since_each(record.siblings), default=0) < horizon_ms
@@ -115,7 +115,7 @@ def may_be_collected(record: Record, stamp: int) -> bool:
     return context_of(record).time >> LOGICAL_BITS < time_of(stamp)
 
 
-def collected(record: Record, horizon_ms: int) -> Record | None:
+def after_collection(record: Record, horizon_ms: int) -> Record | None:
     """`record` without what died before `horizon_ms`. None if nothing is left, and `record` itself if nothing died.
 
     The elements of a set, hash or counter are removed only with the whole record, because another replica may know of a

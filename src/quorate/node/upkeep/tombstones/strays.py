@@ -22,7 +22,7 @@ from quorate.base.limits import (
     SWEEP_INTERVAL_MIN_MS,
     SWEEP_RECORDS_PER_S,
 )
-from quorate.dynamo.gossip.answers import answer, numbered
+from quorate.dynamo.gossip.answers import answer, with_request_id
 from quorate.dynamo.ring.view import Placement
 from quorate.net.messages import Status
 from quorate.net.waits import admission
@@ -55,10 +55,10 @@ class Strays(Component):
         self._only_withheld: set[int] = set()
         """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
         may hold part of a transaction, and must stay here (`replica.registers.withheld`)."""
-        self._unfinished: set[int] = set()
+        self._partitions_with_strays: set[int] = set()
         """The partitions in which the current scan has found strays."""
         self._stray_task = node.ports.tasks.add(
-            "stray-handover", self._clear_out, CLEAR_INTERVAL_MS, lambda: f"partitions left: {self._strays_left:,}"
+            "stray-handover", self._remove_strays, CLEAR_INTERVAL_MS, lambda: f"partitions left: {self._strays_left:,}"
         )
 
     def wake(self) -> None:
@@ -88,7 +88,7 @@ class Strays(Component):
         if self._storage.withheld.holds(key):
             self._storage.withheld.note(key)
             return False
-        self._unfinished.add(key[0] << 8 | key[1])
+        self._partitions_with_strays.add(key[0] << 8 | key[1])
         return self._drops(key)
 
     def _drops(self, key: bytes) -> bool:
@@ -102,7 +102,7 @@ class Strays(Component):
         except IndexError:
             return False
 
-    async def _clear_out(self) -> float | None:
+    async def _remove_strays(self) -> float | None:
         """Hand over strays. Rounds repeat until none is left, or another ring change begins."""
         if self._view.ring.transition is not None:
             return None
@@ -150,7 +150,7 @@ class Strays(Component):
         for member, entries in asked.items():
             for first in range(0, len(entries), HOLDS_ENTRIES_MAX):
                 ask = HoldsTreesAsk(0, COLLECT_TIMEOUT_MS, version, entries[first : first + HOLDS_ENTRIES_MAX])
-                reply = await answer(self._peers, member, partial(numbered, ask), COLLECT_TIMEOUT_MS)
+                reply = await answer(self._peers, member, partial(with_request_id, ask), COLLECT_TIMEOUT_MS)
                 if reply is None or reply.status != Status.OK:
                     break
                 for tree in [one for place, one in enumerate(ask.entries) if place in reply.places]:
@@ -180,12 +180,12 @@ class Strays(Component):
     async def _clear_partition(self, partition: int) -> int:
         """Hand over the strays of a partition, and return how many records were read. Raises `StorageError`."""
         withholds = self._storage.withheld.given_up and not self._view.is_member
-        self._unfinished.discard(partition)
+        self._partitions_with_strays.discard(partition)
         read = 0
         async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1)):
             read += chunk.count
             await self.clear(chunk)
-        if withholds and partition not in self._unfinished:
+        if withholds and partition not in self._partitions_with_strays:
             self._only_withheld.add(partition)
         return read
 
@@ -225,17 +225,17 @@ class Strays(Component):
         everywhere = set(range(len(batch))).intersection(*held.values())
         for place in sorted(set(range(len(batch))) - everywhere):
             lacking = [member for member, places in held.items() if place not in places]
-            if self._view.version == version and await self._give(lacking, *batch[place]):
+            if self._view.version == version and await self._send_stray(lacking, *batch[place]):
                 everywhere.add(place)
         if not self._are_enough(len(held), replicas):
             return
         digests = dict(batch[place] for place in sorted(everywhere))
-        async for chunk in self._streamer.named(list(digests), writes=True):
+        async for chunk in self._streamer.read_keys(list(digests), writes=True):
             if self._view.version != version:
                 return
             self._remove([copy for copy in chunk.copies if copy.digest == digests[copy.key]])
 
-    async def _give(self, replicas: list[int], key: bytes, digest: int) -> bool:
+    async def _send_stray(self, replicas: list[int], key: bytes, digest: int) -> bool:
         """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""
         await admission(self._ports, self._load.background, 1)
         bucket, placement = self._view.bucket_of(key), self._view.placement_of(key)

@@ -28,7 +28,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate.node.upkeep.tombstones.rules import collectable, collected
+from quorate.node.upkeep.tombstones.rules import after_collection, collectable
 from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.waiting_proofs import Batch
 from quorate.replica.streamer import (
@@ -87,13 +87,13 @@ class Sweep(Component):
         self._strays.wake()
         horizon_ms, self._records = self._collector.horizon_ms(), 0
         while self._due.fire_timers(horizon_ms):
-            await self._streamer.rest(1)
+            await self._streamer.throttle(1)
         for first in range(0, self._view.ring.partitions, CHUNK_PARTITIONS):
             try:
                 await self._sweep_range(*partition_range(first, first + CHUNK_PARTITIONS))
             except StorageError as error:
                 self.task.record_error(error)
-            await self._streamer.rest(0)
+            await self._streamer.throttle(0)
         for whole in (False, True):
             self._close_batch(whole)
         await self._propose()
@@ -102,7 +102,7 @@ class Sweep(Component):
     async def _sweep_range(self, start: bytes, end: bytes) -> None:
         while keys := self._due.between(start, end):
             start = keys[-1] + b"\0"
-            async for chunk in self._streamer.named(keys):
+            async for chunk in self._streamer.read_keys(keys):
                 self._records += chunk.count
                 due = self.review(chunk)
                 for key in [*chunk.absent, *[copy.key for copy in chunk.copies if copy.key not in due]]:
@@ -110,7 +110,7 @@ class Sweep(Component):
                 self._due.commit()
                 await self._collect([(copy, due[copy.key]) for copy in chunk.copies if copy.key in due])
             # Charge the rate limiter only one operation, or the sweep could fall behind the clients' deletes.
-            await self._streamer.rest(1)
+            await self._streamer.throttle(1)
 
     def review(self, chunk: Chunk) -> dict[bytes, Record]:
         """Return the records that are due now, and set the timers of the others. The copies may be outdated."""
@@ -123,7 +123,11 @@ class Sweep(Component):
             try:
                 bucket, record = self._view.bucket_of(copy.key), decode_record(copy.body)
                 is_pending = bucket.serialised and pending_in(copy.body) is not None
-                if is_pending or _resolved(bucket, record) is not record or _has_garbage(bucket, record, horizon_ms):
+                if (
+                    is_pending
+                    or _resolve_siblings(bucket, record) is not record
+                    or _has_garbage(bucket, record, horizon_ms)
+                ):
                     due[copy.key] = record
                 elif _has_garbage(bucket, record, times.stop):
                     first = bisect_left(times, True, lo=1, key=partial(_has_garbage, bucket, record))
@@ -144,7 +148,7 @@ class Sweep(Component):
                 self._storage.registers.note_pending(copy.key, copy.body)
             elif placement.all_replicas[0] != self._ports.number or self._view.ring.transition is not None:
                 continue
-            elif (last := _resolved(bucket, record)) is not record:
+            elif (last := _resolve_siblings(bucket, record)) is not record:
                 self._storage.records.merge(copy.key, encode_record(last), True, bucket.synced, no_waiter, None)
             elif _is_collectable(bucket, record, horizon_ms):
                 dead.append((copy, record))
@@ -168,7 +172,7 @@ class Sweep(Component):
         for copy, record in dead:
             if copy.digest in waiting:
                 continue
-            batch = self._batches[collected(record, horizon_ms) is None]
+            batch = self._batches[after_collection(record, horizon_ms) is None]
             batch.entries.append((copy.key, copy.digest))
             batch.horizon_ms = max(batch.horizon_ms, horizon_ms)
             batch.size_bytes += len(copy.body)
@@ -182,14 +186,14 @@ class Sweep(Component):
             self._batches[whole] = Batch(whole)
 
 
-def _resolved(bucket: BucketView, record: Record) -> Record:
+def _resolve_siblings(bucket: BucketView, record: Record) -> Record:
     """`record` without the siblings that remain from before its bucket became last-write-wins."""
     return resolve_last_write_wins(record, True) if bucket.last_write_wins else record
 
 
 def _is_collectable(bucket: BucketView, record: Record, horizon_ms: int) -> bool:
     if bucket.serialised:  # A conflicts=none record is removed only as a whole.
-        return collected(record, horizon_ms) is None
+        return after_collection(record, horizon_ms) is None
     return collectable(record, horizon_ms)
 
 

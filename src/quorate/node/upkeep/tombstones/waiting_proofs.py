@@ -56,14 +56,14 @@ class Proof:
         self.count = len(entries)
         self.lowest, self.highest = min(entries)[0], max(entries)[0]
         self.partitions = partitions_of(entries)
-        self._packed = zlib.compress(msgspec.msgpack.encode(entries), 1)
+        self._compressed_entries = zlib.compress(msgspec.msgpack.encode(entries), 1)
 
     def entries(self) -> list[Entry]:
-        return _decode(zlib.decompress(self._packed))
+        return _decode(zlib.decompress(self._compressed_entries))
 
     @property
     def size_bytes(self) -> int:
-        return _PROOF_BYTES + len(self._packed) + _PARTITION_BYTES * len(self.partitions)
+        return _PROOF_BYTES + len(self._compressed_entries) + _PARTITION_BYTES * len(self.partitions)
 
 
 class WaitingProofs:

@@ -14,31 +14,31 @@ from quorate.node.admin.peers.incarnations import (
     INCARNATIONS_MET_MAX,
     Contact,
     Greeting,
-    Own,
+    OwnHistory,
     Verdict,
+    check_greeting,
     decode_greeting,
     encode_greeting,
-    judge,
 )
 
 HOUR = 3_600_000
-N2 = Own(2, [100, 200, 300], HOUR, {}, connected=True)
+N2 = OwnHistory(2, [100, 200, 300], HOUR, {}, connected=True)
 """This store: n2, in its third incarnation, for an hour."""
 
 
-def verdict(greeting: Greeting, own: Own = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
+def verdict(greeting: Greeting, own: OwnHistory = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
     """Return n2's verdict on a greeting from n1."""
-    return judge(own, 1, incarnation, greeting, sent)
+    return check_greeting(own, 1, incarnation, greeting, sent)
 
 
-def knows(**changes: object) -> Own:
+def knows(**changes: object) -> OwnHistory:
     return msgspec.structs.replace(N2, **changes)
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
 def test_a_store_is_current_if_its_peer_knows_no_incarnation_that_it_has_forgotten(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
-    assert verdict(Greeting(0, {}, met)) is Verdict.FINE
+    assert verdict(Greeting(0, {}, met)) is Verdict.CONSISTENT
 
 
 @pytest.mark.parametrize("met", [[250], [200, 250, 300], [150, 300]])
@@ -49,11 +49,11 @@ def test_a_store_that_has_forgotten_an_incarnation_was_restored(met: list[int]) 
 @pytest.mark.parametrize(
     ("met", "lasted_ms", "expected"),
     [
-        ([100, 200], HOUR, Verdict.FINE),
-        ([100, 200], HOUR + AGE_SLACK_MS, Verdict.FINE),
+        ([100, 200], HOUR, Verdict.CONSISTENT),
+        ([100, 200], HOUR + AGE_SLACK_MS, Verdict.CONSISTENT),
         ([100, 200], 2 * HOUR, Verdict.SET_BACK),
-        ([200, 300], 2 * HOUR, Verdict.FINE),
-        ([100], 2 * HOUR, Verdict.FINE),
+        ([200, 300], 2 * HOUR, Verdict.CONSISTENT),
+        ([100], 2 * HOUR, Verdict.CONSISTENT),
     ],
     ids=["as long", "noted a little late", "longer", "the present one", "an earlier one"],
 )
@@ -63,20 +63,20 @@ def test_a_store_is_detected_as_restored_if_a_peer_saw_its_incarnation_run_longe
     """The snapshot was taken while the store was in use, so that no incarnation is missing."""
     own = knows(former_age_ms=HOUR)
     assert verdict(Greeting(0, {}, met, lasted_ms), own) is expected
-    assert verdict(Greeting(0, {}, met, lasted_ms)) is Verdict.FINE, "the disk does not know how long it was"
+    assert verdict(Greeting(0, {}, met, lasted_ms)) is Verdict.CONSISTENT, "the disk does not know how long it was"
 
 
 def test_a_new_store_is_not_treated_as_restored() -> None:
-    assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.FINE
+    assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.CONSISTENT
 
 
 def test_a_process_that_has_sent_less_than_its_peer_received_was_restored_with_its_memory() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
-    assert verdict(received, sent=1_000) is Verdict.FINE, "all of them arrived"
-    assert verdict(received, sent=5_000) is Verdict.FINE, "some were lost"
+    assert verdict(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
+    assert verdict(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
     assert verdict(received, sent=999) is Verdict.RESUMED
     of_another_incarnation = Greeting(0, {2: Contact(200, frames=1_000)}, [200])
-    assert verdict(of_another_incarnation, sent=0) is Verdict.FINE
+    assert verdict(of_another_incarnation, sent=0) is Verdict.CONSISTENT
 
 
 def test_a_later_incarnation_is_treated_as_a_clone_unless_no_peer_knows_this_store() -> None:
@@ -94,14 +94,14 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
 @pytest.mark.parametrize(
     ("contacts", "expected"),
     [
-        ({3: Contact(30, since_ms=HOUR)}, Verdict.FINE),
+        ({3: Contact(30, since_ms=HOUR)}, Verdict.CONSISTENT),
         ({3: Contact(31, since_ms=HOUR)}, Verdict.ALIEN),
-        ({3: Contact(31, since_ms=COEXISTENCE_MS)}, Verdict.FINE),
-        ({3: Contact(31, since_ms=2 * HOUR, last_ms=HOUR)}, Verdict.FINE),
-        ({3: Contact(31)}, Verdict.FINE),
+        ({3: Contact(31, since_ms=COEXISTENCE_MS)}, Verdict.CONSISTENT),
+        ({3: Contact(31, since_ms=2 * HOUR, last_ms=HOUR)}, Verdict.CONSISTENT),
+        ({3: Contact(31)}, Verdict.CONSISTENT),
         ({2: Contact(299, since_ms=HOUR)}, Verdict.ALIEN),
-        ({3: Contact(31, since_ms=HOUR, disk=31)}, Verdict.FINE),
-        ({4: Contact(40, since_ms=HOUR)}, Verdict.FINE),
+        ({3: Contact(31, since_ms=HOUR, disk=31)}, Verdict.CONSISTENT),
+        ({4: Contact(40, since_ms=HOUR)}, Verdict.CONSISTENT),
     ],
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
@@ -115,7 +115,7 @@ def test_two_simultaneous_stores_of_one_member_are_treated_as_separate_clusters(
 def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
     """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
     original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
-    assert verdict(Greeting(30_000, {}), original) is Verdict.FINE, "begun after the original was gone"
+    assert verdict(Greeting(30_000, {}), original) is Verdict.CONSISTENT, "begun after the original was gone"
     assert verdict(Greeting(HOUR, {}), original) is Verdict.ALIEN
 
 

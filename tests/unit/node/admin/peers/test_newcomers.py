@@ -8,7 +8,7 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import MembershipChange
-from quorate.metadata.contents import following, of_value
+from quorate.metadata.contents import encode_successor, of_value
 from quorate.metadata.paxos.protocol import Announcement, Ballot, Prepare, RingValue
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.unit.membership_cluster import MembershipCluster
@@ -44,7 +44,7 @@ class Intruder(MembershipCluster):
         metadata = of_value(base)
         members = [*metadata.ring.members, replace(member(NOBODY), number=NOBODY)]
         ring = replace(metadata.ring, version=base.version + 1, members=members)
-        return following(base, replace(metadata, ring=ring), base.forced)
+        return encode_successor(base, replace(metadata, ring=ring), base.forced)
 
 
 def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:

@@ -144,7 +144,7 @@ def test_a_leaving_member_keeps_hints_that_their_replica_refuses() -> None:
     cluster.until_steady()
     cluster.world.run(40_000)
     assert cluster.hints()[LEAVER] == {AWAY: kept} and cluster.ended == []
-    home.read_only_mode.lift(Cause.DISK_FAILED)
+    home.read_only_mode.remove_cause(Cause.DISK_FAILED)
     cluster.run_until(lambda: cluster.ended == [LEAVER], "it ends")
     assert LEAVER not in cluster.hints()
 

@@ -15,7 +15,7 @@ from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_MAX, BA
 from quorate.metadata.paxos.protocol import Announcement, RecoveryAnswer, RingAsk
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.plans.departure import LINGER_MIN_MS, STALLED_MS
-from quorate.node.admin.plans.driver import LEAVER_PATIENCE_MS
+from quorate.node.admin.plans.driver import LEAVER_WAIT_MS
 from quorate.node.common.ring.confirmation import ASKED_MAX
 from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
@@ -98,7 +98,7 @@ def test_the_last_stage_waits_a_minute_for_a_leaver_that_is_away() -> None:
     cluster.begin(1, LEAVE)
     cluster.until_stage(Stage.READ_NEW)
     cluster.kill(4)
-    cluster.world.run(LEAVER_PATIENCE_MS - 1_000)
+    cluster.world.run(LEAVER_WAIT_MS - 1_000)
     assert [cluster.stage(number) for number in (1, 2, 3)] == [Stage.READ_NEW] * 3
     cluster.until_steady()
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3]
@@ -111,14 +111,14 @@ def test_the_last_stage_continues_when_the_leaving_member_is_back() -> None:
     cluster.kill(4)
     cluster.world.run(10_000)
     cluster.join(4)
-    cluster.until_steady(LEAVER_PATIENCE_MS / 4)
+    cluster.until_steady(LEAVER_WAIT_MS / 4)
 
 
 def test_the_last_stage_does_not_wait_for_a_leaver_that_has_stopped_for_good() -> None:
     cluster = MembershipCluster(4)
     cluster.kill(4)
     cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
-    cluster.until_steady(LEAVER_PATIENCE_MS / 2)
+    cluster.until_steady(LEAVER_WAIT_MS / 2)
 
 
 def test_a_node_requests_the_ring_again_immediately_when_it_needs_a_newer_one() -> None:

@@ -112,7 +112,7 @@ def test_a_change_survives_the_proposers_death_after_each_message(messages: int)
     dead = not cluster.ports[1].alive
     assert dead or messages > 6
     for number in cluster.running():
-        assert cluster.nodes[number].rings.chain.unfinished is None, "no vote is left in the air"
+        assert cluster.nodes[number].rings.chain.undecided_ring is None, "no vote is left in the air"
     if dead:
         cluster.join(1)
     cluster.until_steady()
@@ -174,7 +174,7 @@ def test_a_change_that_another_proposer_completes_is_not_reported_as_refused(
     tried = deaf_and_once_only(monkeypatch, cluster)
     answers: dict[int, Admin | Failure] = {}
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, lambda reply: answers.update({1: reply}))
-    cluster.run_until(lambda: cluster.nodes[3].rings.chain.unfinished is not None, "it is voted for")
+    cluster.run_until(lambda: cluster.nodes[3].rings.chain.undecided_ring is not None, "it is voted for")
     cluster.nodes[2].set_bucket(b"second", {"ttl": "8"}, lambda reply: answers.update({2: reply}))
     cluster.run_until(lambda: len(answers) == 2, "both are answered")
     assert tried == [1], "it was proposed upon one ring, and is not asked for again"
@@ -191,7 +191,7 @@ def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     tried = deaf_and_once_only(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
-    cluster.run_until(lambda: None not in {chain.unfinished for chain in chains.values()}, "all have voted for it")
+    cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")
     held = cluster.engines[1].held_syncs = []
     cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
     cluster.world.run(5_000)
@@ -212,7 +212,7 @@ def test_a_decided_change_that_the_disk_refuses_has_an_unknown_outcome(monkeypat
     deaf_and_once_only(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
-    cluster.run_until(lambda: None not in {chain.unfinished for chain in chains.values()}, "all have voted for it")
+    cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")
     held = cluster.engines[1].held_syncs = []
     cluster.run_until(lambda: chains[1].ring.version == 2, "another proposer has brought it to its end")
     cluster.world.run(5_000)
@@ -238,7 +238,7 @@ def test_a_change_that_was_decided_and_then_overridden_is_not_applied_again(monk
     answers: dict[int, Admin | Failure] = {}
     cluster.nodes[1].set_bucket(b"b", {"ttl": "7"}, lambda reply: answers.update({1: reply}))
     chain = cluster.nodes[3].rings.chain
-    cluster.run_until(lambda: chain.unfinished is not None, "it is voted for")
+    cluster.run_until(lambda: chain.undecided_ring is not None, "it is voted for")
     deaf_to = (Assent, Announcement, Refusal, Promise, Prepare, Accept)
     cluster.nodes[2].set_bucket(b"b", {"ttl": "8"}, lambda reply: answers.update({2: reply}))
     cluster.run_until(lambda: chain.confirmed.version == 3, "both are decided")

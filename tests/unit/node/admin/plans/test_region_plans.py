@@ -42,7 +42,7 @@ def with_second_region(kind: type[MembershipCluster] = MembershipCluster, **more
 
 def remove_region(cluster: MembershipCluster, node: int, numbers: list[int]) -> None:
     reconfiguration = cluster.nodes[node].ring_service.reconfiguration
-    reconfiguration._members_called = lambda name: numbers
+    reconfiguration._members_named = lambda name: numbers
     cluster.begin(node, MembershipChange("leave", "region"))
 
 

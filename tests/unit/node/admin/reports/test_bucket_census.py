@@ -31,6 +31,6 @@ def test_small_buckets_are_counted_together_in_one_loop_turn(monkeypatch: pytest
     cluster = MembershipCluster(1, partitions=1)
     for number in range(300):
         assert isinstance(cluster.put(1, b"k%d" % number, b"v", bucket=b"p%d" % (number % 10)), PutResult)
-    counts = calls_per_turn(cluster, monkeypatch, bucket_census.__name__, "_look_at")
+    counts = calls_per_turn(cluster, monkeypatch, bucket_census.__name__, "_measure_record")
     assert sizes(cluster, limit=10) == [(b"p%d" % number, 30) for number in range(10)]
     assert max(counts) < 64

@@ -9,7 +9,7 @@ from quorate.base.read_only import Cause
 from quorate.base.steps import run
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.admin.reports.readiness import LONG_PATIENCE_MS, PATIENCE_MS
+from quorate.node.admin.reports.readiness import LONG_WAIT_MS, MEMBER_WAIT_MS
 from tests.planted_bugs import caught
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
@@ -23,7 +23,7 @@ def ready(cluster: SmallCluster) -> list[int]:
 
 def settle(cluster: SmallCluster) -> None:
     """Let members connect, or be given up, and talk with each other."""
-    cluster.world.run(int(PATIENCE_MS) + 3_000)
+    cluster.world.run(int(MEMBER_WAIT_MS) + 3_000)
 
 
 def test_all_members_of_a_healthy_cluster_are_ready() -> None:
@@ -46,7 +46,7 @@ def test_the_last_two_nodes_stay_ready_when_they_report_their_store_state_again(
     cluster.kill(3)
     settle(cluster)
     for number in (1, 2):
-        cluster.nodes[number].introductions.again()  # As after delivering hints, or dropping a bucket.
+        cluster.nodes[number].introductions.reintroduce()  # As after delivering hints, or dropping a bucket.
     cluster.world.run(100)
     assert ready(cluster) == [1, 2]
 
@@ -128,8 +128,8 @@ def test_nodes_are_ready_if_all_of_them_are_missing_some_data() -> None:
     settle(cluster)
     assert not any(filled(cluster, number) for number in cluster.nodes)
     assert ready(cluster) == [1, 2, 3]
-    cluster.nodes[1].bootstrap.give_up()
-    cluster.nodes[2].bootstrap.give_up()
+    cluster.nodes[1].bootstrap.finish_all()
+    cluster.nodes[2].bootstrap.finish_all()
     settle(cluster)
     assert ready(cluster) == [1, 2]
 
@@ -175,7 +175,7 @@ def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
         cluster.kill(number)
         cluster.engines[number].lose_power()
     cluster.come_back(*rebooted)
-    until_ms = cluster.world.now_ms + LONG_PATIENCE_MS / 2
+    until_ms = cluster.world.now_ms + LONG_WAIT_MS / 2
     while cluster.nodes[2].lacking():
         cluster.world.run(10)
         assert cluster.world.now_ms < until_ms
@@ -192,7 +192,7 @@ def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monke
     cluster.come_back(2)
     cluster.world.run(30_000)
     assert ready(cluster) == [1] and cluster.nodes[2].readiness.check_until_ready()
-    cluster.world.run(int(LONG_PATIENCE_MS) - 30_000)
+    cluster.world.run(int(LONG_WAIT_MS) - 30_000)
     assert ready(cluster) == [1, 2]
 
 
@@ -220,7 +220,7 @@ def test_after_all_disks_were_restored_a_node_may_stop_once_all_are_ready():
     for node in cluster.nodes.values():  # The comparison takes a while, as with real data.
         run(node.anti_entropy.hold())
         node.ports.scheduler.call_later(12_000, node.anti_entropy.release)
-    until_ms = cluster.world.now_ms + LONG_PATIENCE_MS / 2
+    until_ms = cluster.world.now_ms + LONG_WAIT_MS / 2
     while ready(cluster) != [1, 2, 3]:
         cluster.world.run(1)
         assert cluster.world.now_ms < until_ms

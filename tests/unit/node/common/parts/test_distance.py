@@ -70,7 +70,7 @@ def test_no_peer_counts_as_unhealthy_for_being_distant(
             detector.on_answer(peer, distance_ms * draws.uniform(1.0, jitter))
     detector.tick(100.0)
     assert detector.slow == {}
-    detector.judge_silence(latencies_ms, 100.0)
+    detector.update_silent_peers(latencies_ms, 100.0)
     assert detector.silent == {}
 
 
@@ -156,12 +156,12 @@ def test_a_slow_peer_is_asked_before_peers_whose_distance_exceeds_its_delay() ->
 def test_a_node_detects_its_own_isolation_from_its_near_peers(silent: list[int], judged: list[int]) -> None:
     detector = detector_at(FAR_AWAY)
     quiet_ms = {peer: 1.25 * FAR_AWAY[peer] + SILENT_MS for peer in silent}
-    assert detector.judge_silence(quiet_ms, 1_000.0) == judged
+    assert detector.update_silent_peers(quiet_ms, 1_000.0) == judged
 
 
 def test_a_single_near_peer_is_not_enough_to_detect_this_nodes_isolation() -> None:
     detector = detector_at({2: 0.3, 3: 80.0, 4: 300.0})
-    assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
+    assert detector.update_silent_peers({2: 30.0}, 1_000.0) == [2]
 
 
 # --- on whole nodes ---

@@ -13,7 +13,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.net.messages import Status
-from quorate.node.common.parts.cross_region import _PassedOn
+from quorate.node.common.parts.cross_region import _RelayedWrite
 from quorate.node.common.parts.messages import FarWrite
 from tests.unit.bootstrap_cluster import fill_disks
 from tests.unit.small_cluster import SmallCluster
@@ -110,7 +110,7 @@ def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -
     )
     placement = SimpleNamespace(sides=((1, 2, 3), (1, 4, 5)), neighbours=(2, 3, 4, 5))
     bucket = SimpleNamespace(w=2, flags=0, needed=lambda w, placement: (2, 2))
-    passed_on = _PassedOn(far, 9, FarWrite(1, 1_000, 1, b"key", b"", 0), bucket, placement)  # type: ignore[arg-type]
+    passed_on = _RelayedWrite(far, 9, FarWrite(1, 1_000, 1, b"key", b"", 0), bucket, placement)  # type: ignore[arg-type]
     passed_on.on_committed(True)
     for member in (4, 5):
         passed_on.on_reply(member, WriteReply(7, Status.OK))

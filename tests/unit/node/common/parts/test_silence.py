@@ -8,7 +8,7 @@ import pytest
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import LATE_MS
-from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENT_MS, TIMES_USUAL, Silence
+from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENCE_FACTOR, SILENT_MS, Silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TICKS, TICK_MS, RequestTable
@@ -24,11 +24,11 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 
 def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_that_slow() -> None:
     silence = Silence()
-    assert silence.judge({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
-    assert silence.judge({2: SILENT_MS}, {2: SILENT_MS / TIMES_USUAL + 1}, 4, 1_000.0) == []
+    assert silence.update({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
+    assert silence.update({2: SILENT_MS}, {2: SILENT_MS / SILENCE_FACTOR + 1}, 4, 1_000.0) == []
     assert silence.peers == {}
-    assert silence.judge({2: SILENT_MS}, {2: 1.0}, 4, 1_000.0) == [2]
-    assert silence.judge({2: SILENT_MS + 10}, {2: 1.0}, 4, 1_010.0) == [], "it is told once"
+    assert silence.update({2: SILENT_MS}, {2: 1.0}, 4, 1_000.0) == [2]
+    assert silence.update({2: SILENT_MS + 10}, {2: 1.0}, 4, 1_010.0) == [], "it is told once"
     assert silence.peers == {2: True}
 
 
@@ -36,26 +36,26 @@ def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_tha
 def test_no_peer_counts_as_silent_if_more_than_half_are(others: int, silent: int, judged: int) -> None:
     silence = Silence()
     quiet_ms = dict.fromkeys(range(2, 2 + silent), 50.0)
-    assert len(silence.judge(quiet_ms, {}, others, 1_000.0)) == judged
+    assert len(silence.update(quiet_ms, {}, others, 1_000.0)) == judged
     assert len(silence.peers) == judged
 
 
 def test_the_first_silent_peer_is_cleared_when_the_others_fall_silent_too() -> None:
     silence = Silence()
-    assert silence.judge({2: 30.0}, {}, 2, 1_000.0) == [2]
-    silence.judge({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)
+    assert silence.update({2: 30.0}, {}, 2, 1_000.0) == [2]
+    silence.update({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)
     assert silence.peers == {}
 
 
 def test_a_peer_that_was_silent_is_avoided_for_as_long_again_up_to_a_limit() -> None:
     silence = Silence()
-    silence.judge({2: 60.0}, {}, 4, 1_000.0)
-    silence.judge({}, {}, 4, 1_059.0)
+    silence.update({2: 60.0}, {}, 4, 1_000.0)
+    silence.update({}, {}, 4, 1_059.0)
     assert silence.peers == {2: True}
-    silence.judge({}, {}, 4, 1_060.0)
+    silence.update({}, {}, 4, 1_060.0)
     assert silence.peers == {}
-    silence.judge({2: 30_000.0}, {}, 4, 50_000.0)
-    silence.judge({}, {}, 4, 50_000.0 + ASIDE_MS_MAX)
+    silence.update({2: 30_000.0}, {}, 4, 50_000.0)
+    silence.update({}, {}, 4, 50_000.0 + ASIDE_MS_MAX)
     assert silence.peers == {}
 
 
@@ -64,7 +64,7 @@ def test_a_peer_that_responds_only_briefly_every_100_ms_stays_avoided() -> None:
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
         quiet_ms = float(now_ms % 100)  # The peer responds once every 100 ms, and always owes an answer.
-        silence.judge({2: quiet_ms} if quiet_ms else {}, {}, 4, float(now_ms))
+        silence.update({2: quiet_ms} if quiet_ms else {}, {}, 4, float(now_ms))
         trusted += 2 not in silence.peers
     assert trusted == 2, "until it is known for the first time"
 
@@ -73,18 +73,18 @@ def test_a_lost_connection_clears_a_peers_silent_state() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
-    assert detector.judge_silence({2: 30.0}, 1_000.0) == [2]
+    assert detector.update_silent_peers({2: 30.0}, 1_000.0) == [2]
     for change in (detector.on_disconnected, detector.on_connected):
         change(2, 1_001.0)
         assert detector.silent == {}
-        assert detector.judge_silence({}, 1_002.0) == []
+        assert detector.update_silent_peers({}, 1_002.0) == []
 
 
 def test_status_gives_the_reason_for_silence_and_probes_are_sent() -> None:
     detector = FailureDetector()
     for peer in (2, 3):
         detector.on_connected(peer, 0.0)
-    detector.judge_silence({2: 30.0}, 1_000.0)
+    detector.update_silent_peers({2: 30.0}, 1_000.0)
     view = detector.view(2, 1_000.0)
     assert view.state == "up"
     assert "has stopped responding" in view.reason
@@ -301,7 +301,7 @@ def test_the_timer_wheel_reports_how_late_a_turn_was_and_which_requests_are_old(
         ports,
         ports,
         lambda now_ms: None,
-        lambda now_ms, late_ms: turns.append((now_ms, late_ms, len(list(table.aged())))),
+        lambda now_ms, late_ms: turns.append((now_ms, late_ms, len(list(table.aged_operations())))),
     )
 
     class Open:

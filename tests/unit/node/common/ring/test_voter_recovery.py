@@ -15,7 +15,7 @@ from quorate.metadata.current_ring import WIPED as EMPTY
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.protocol import Ballot, Prepare, Promise, RecoveryQuestion, Refusal
 from quorate.net.messages import Status
-from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS, PATIENCE_MS
+from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS, VOTER_WAIT_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from tests.planted_bugs import caught
 from tests.unit.exchange_cluster import stored_key
@@ -81,7 +81,7 @@ def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
     assert WriteReply(5, Status.FENCED) in replies
     assert ReadReply(6, Status.NOT_READY) in replies
     assert HoldsReply(7, Status.FENCED, []) in replies
-    cluster.world.run(2 * PATIENCE_MS)
+    cluster.world.run(2 * VOTER_WAIT_MS)
     assert not told(cluster)
 
 
@@ -110,7 +110,7 @@ def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unr
     cluster.wipe(WIPED)
     cluster.kill(3)
     cluster.join(WIPED)
-    cluster.world.run(PATIENCE_MS - 500)
+    cluster.world.run(VOTER_WAIT_MS - 500)
     assert not told(cluster)
     cluster.world.run(1_000)
     assert told(cluster) and memory(cluster) is Memory.LOST
@@ -136,7 +136,7 @@ def test_a_minority_is_not_enough_however_long_the_wait() -> None:
     for number in (3, 4, 5):
         cluster.kill(number)
     cluster.join(WIPED)
-    cluster.world.run(10 * PATIENCE_MS)
+    cluster.world.run(10 * VOTER_WAIT_MS)
     assert not told(cluster)
     cluster.join(3)
     cluster.run_until(lambda: told(cluster), "one more makes a majority")
@@ -170,7 +170,7 @@ def test_the_received_ring_is_durable_before_the_member_serves(where: str) -> No
     assert not told(cluster)
     for done in engine.held_syncs:
         done(StorageError("EIO: input/output error"))
-    cluster.world.run(2 * PATIENCE_MS)
+    cluster.world.run(2 * VOTER_WAIT_MS)
     assert not told(cluster) and "EIO" in cluster.nodes[WIPED].read_only_mode.reason
 
 

@@ -11,7 +11,7 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.merged_records import StoredRecord, merged_records
 from quorate.storage.envelope import unpack
 from quorate.values.plain.results import got
-from quorate.values.transactions.intents import restored
+from quorate.values.transactions.intents import resolve_for_restore
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
@@ -24,7 +24,7 @@ def copy_of(cluster: TransactionCluster, node: int) -> list[StoredRecord]:
 
 def balances(copies: list[list[StoredRecord]]) -> list[int]:
     bodies = {split_storage_key(key)[1:]: body for key, body in merged_records(copies)}
-    records = [decode_record(restored(name[1], bodies[name], bodies.get)) for name in sorted(bodies)]
+    records = [decode_record(resolve_for_restore(name[1], bodies[name], bodies.get)) for name in sorted(bodies)]
     return [int(one.value) for record in records for one in got(record, 0, 0).siblings]
 
 

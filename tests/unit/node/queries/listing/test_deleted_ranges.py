@@ -15,7 +15,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.queries.listing import dead_runs, scanner
-from quorate.node.queries.listing.dead_runs import Crossing, DeadRuns
+from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.listing import SETTLED_MS
 from quorate.node.queries.listing.messages import Scan
 from quorate.replica.registers.messages import Accept
@@ -117,7 +117,7 @@ def test_a_listing_skips_exactly_the_old_tombstones(seed: int) -> None:
             commits.on_writing([key])
         begin, end = sorted([name(rng.randrange(101)), name(rng.randrange(101))])
         reverse, horizon_ms = rng.random() < 0.5, rng.choice([4, 5, 5, 6])
-        crossing, listed = Crossing(known, begin, end, reverse, horizon_ms), []
+        crossing, listed = SkippingScan(known, begin, end, reverse, horizon_ms), []
         for key, _ in crossing.records(scan):
             crossing.leave_out(key, *records[key]) if records[key][1] <= horizon_ms else listed.append(key)
         keys = [key for key, _ in scan(begin, end, reverse)]

@@ -34,7 +34,9 @@ def reunite(cluster: MembershipCluster) -> None:
     stores = [node.storage for node in cluster.nodes.values()]
     cluster.run_until(lambda: not any(store.lone_spans.exist for store in stores), "the late writes are copied")
     cluster.run_until(lambda: cluster.steady() and not cluster.hints(), "the hints are delivered", step_ms=100)
-    cluster.run_until(lambda: not any(node.bootstrap.owing for node in cluster.nodes.values()), "all replicas count")
+    cluster.run_until(
+        lambda: not any(node.bootstrap.peers_with_hints for node in cluster.nodes.values()), "all replicas count"
+    )
 
 
 def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:

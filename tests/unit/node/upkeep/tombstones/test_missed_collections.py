@@ -115,7 +115,7 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
     set_back(cluster, disks, 2)
     cluster.world.run(QUIET_MS + 1_000)
     for number in (1, 3):
-        cluster.nodes[number].introductions.again()
+        cluster.nodes[number].introductions.reintroduce()
     cluster.world.run(100)
     assert not any(node.bootstrap.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
 

@@ -14,7 +14,7 @@ from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
 from quorate.net.address import split_address
 
-Tell = Callable[["RespConnection", View], Any]
+SubcommandHandler = Callable[["RespConnection", View], Any]
 
 
 def cluster(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -96,7 +96,7 @@ def _info(_: RespConnection, view: View) -> str:
     return "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 
-_SUBCOMMANDS: dict[bytes, Tell] = {
+_SUBCOMMANDS: dict[bytes, SubcommandHandler] = {
     b"SLOTS": _slots,
     b"SHARDS": _shards,
     b"NODES": _nodes,

@@ -42,7 +42,9 @@ async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
         case [b"MASTER", _]:
             found = _describe_master(server)
         case [b"SENTINELS", _]:
-            found = [_describe(one, "sentinel", not server.store.reachable(one.number)) for one in _others(server)]
+            found = [
+                _describe(one, "sentinel", not server.store.reachable(one.number)) for one in _other_sentinels(server)
+            ]
         case [b"REPLICAS" | b"SLAVES", _]:
             found = []
         case [b"CKQUORUM", _]:
@@ -56,7 +58,7 @@ async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(found, call.resp3)
 
 
-def _others(server: RespListener) -> list[Member]:
+def _other_sentinels(server: RespListener) -> list[Member]:
     return [member for member in server.topology.view().candidates if member.number != server.store.self_number()]
 
 
@@ -73,7 +75,7 @@ def _describe_master(server: RespListener) -> dict[str, str]:
         "role-reported": "master",
         "config-epoch": str(view.ring.version),
         "num-slaves": "0",
-        "num-other-sentinels": str(len(_others(server))),
+        "num-other-sentinels": str(len(_other_sentinels(server))),
         "quorum": "1",
     }
 

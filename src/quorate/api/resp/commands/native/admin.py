@@ -100,7 +100,7 @@ def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes
     store = connection.store
     if not arguments:
         after = store.bucket_properties(bucket, after=True)
-        connection.reply(replies.json(store.bucket_properties(bucket).becoming(after)))
+        connection.reply(replies.json(store.bucket_properties(bucket).with_pending_change(after)))
         return
     changes: dict[str, str] = {}
     for argument in arguments:

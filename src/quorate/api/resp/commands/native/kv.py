@@ -61,7 +61,7 @@ class PendingKvGet(PendingReply):
             self.on_whole(result)
 
     def on_whole(self, result: GetResult | Failure) -> None:
-        self.fill(got(result) if isinstance(result, GetResult) else replies.failure(result))
+        self.fill(encode_get_reply(result) if isinstance(result, GetResult) else replies.failure(result))
 
 
 class PendingGetWithLifetimes(PendingKvGet):
@@ -99,10 +99,10 @@ class PendingKvPut(PendingReply):
             session, key = session_for(self), (self.request.bucket, self.request.key)
             session.run(typed_reads.with_whole_before(session, key, result), self.on_result)
         else:
-            self.fill(got(result.before))
+            self.fill(encode_get_reply(result.before))
 
 
-def got(result: GetResult) -> bytes:
+def encode_get_reply(result: GetResult) -> bytes:
     token = context_token(result.context)
     siblings = result.siblings or siblings_of(result)
     if len(siblings) == 1:

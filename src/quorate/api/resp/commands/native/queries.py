@@ -24,7 +24,7 @@ from quorate.api.arguments import Convert, cursor, integer_option, prefix
 from quorate.api.resp import replies
 from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
-from quorate.api.resp.commands.native.kv import got
+from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.base.errors import CallerError
@@ -74,7 +74,7 @@ def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, optio
 def _encoded(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
     entries = list(map(replies.bulk, names))
     if values:
-        entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(got, page.results), strict=True)]
+        entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(encode_get_reply, page.results), strict=True)]
     mark = [replies.integer(page.incomplete)] * is_partial
     return replies.array([replies.bulk(page.cursor.encode()), replies.array(entries), *mark])
 
@@ -189,7 +189,10 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
         return await feeds.changes(renewed, server.store, bucket, page.cursor, limit, True, is_partial)
 
     def on_page(page: feeds.ChangesPage) -> None:
-        rows = [[replies.bulk(key), replies.bulk(event.encode()), got(result)] for key, event, result in page.changes]
+        rows = [
+            [replies.bulk(key), replies.bulk(event.encode()), encode_get_reply(result)]
+            for key, event, result in page.changes
+        ]
         changes = replies.array([replies.array(row) for row in rows])
         mark = [b":%d\r\n" % page.incomplete] * is_partial
         pending.fill(replies.array([replies.bulk(page.cursor.encode()), changes, b":%d\r\n" % page.more, *mark]))

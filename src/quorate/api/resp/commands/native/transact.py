@@ -15,7 +15,7 @@ from quorate.api.arguments import content_type, integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
-from quorate.api.resp.commands.native.kv import got
+from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.options import transact_clauses
 from quorate.base.databases import PREFIXES
 from quorate.base.keyspace import split_name
@@ -44,7 +44,7 @@ async def _transact(call: Call, arguments: list[bytes]) -> bytes:
     call.has_written = False  # Any write came from another transaction in the same batch.
     keys = list(dict.fromkeys([condition.key for condition in conditions]))
     found = await snapshot(call, keys)
-    return b"*%d\r\n%b" % (len(found), b"".join(map(got, found)))
+    return b"*%d\r\n%b" % (len(found), b"".join(map(encode_get_reply, found)))
 
 
 _SUMMARY: Final = "Write several keys atomically if others have not changed"

@@ -164,7 +164,7 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
         )
         ids = yield from each(arguments[5:end], parse_id)
         claimed = yield from groups.claim(stream, arguments[2], how, ids)
-        return (yield from _claimed(claimed, how, call.resp3))
+        return (yield from _claim_reply(claimed, how, call.resp3))
 
     return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
 
@@ -180,13 +180,13 @@ async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
 
     def claim(stream: Stream) -> Divided[bytes]:
         cursor, claimed, deleted = yield from groups.claim_idle(stream, arguments[2], how, first, count)
-        entries = yield from _claimed(claimed, how, call.resp3)
+        entries = yield from _claim_reply(claimed, how, call.resp3)
         return replies.array([id_reply(cursor), entries, replies.array(map(id_reply, deleted))])
 
     return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
 
 
-def _claimed(entries: list[Entry], how: Claim, resp3: bool) -> Divided[bytes]:
+def _claim_reply(entries: list[Entry], how: Claim, resp3: bool) -> Divided[bytes]:
     if how.counts:
         return (yield from syntax.entries_reply(entries, resp3))
     return replies.array([id_reply(entry_id) for entry_id, _ in entries])

@@ -83,12 +83,12 @@ def _head(stream: Stream) -> dict[str, Any]:
     }
 
 
-def _shown(entry: Entry) -> list[Any]:
+def _entry_row(entry: Entry) -> list[Any]:
     return [id_text(entry[0]), entry[1]]
 
 
 def _stream(stream: Stream) -> dict[str, Any]:
-    first, last = [next(map(_shown, stream.entries(limit=1, reverse=reverse)), None) for reverse in (False, True)]
+    first, last = [next(map(_entry_row, stream.entries(limit=1, reverse=reverse)), None) for reverse in (False, True)]
     return {**_head(stream), "groups": len(stream.groups()), "first-entry": first, "last-entry": last}
 
 
@@ -116,7 +116,7 @@ def _full(stream: Stream, count: int) -> Divided[dict[str, Any]]:
     for name, group in stream.groups():
         groups.append((yield from _full_group(stream, name, group, count)))
     entries = yield from stream.entries_in_steps(0, count)
-    return {**_head(stream), "entries": (yield from each(entries, _shown)), "groups": groups}
+    return {**_head(stream), "entries": (yield from each(entries, _entry_row)), "groups": groups}
 
 
 def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Divided[dict[str, Any]]:

@@ -18,7 +18,7 @@ from typing import Any
 from quorate.base.limits import STALENESS_PEER_SAMPLES_MIN
 from quorate.base.measures import QUANTILES
 from quorate.node.admin.reports.staleness.trials import TIMES_MS, LagCounts, Link, Trials
-from quorate.node.common.parts.one_way_latencies import LOWER_MS, Draw, Measured, RoundTrips, joined
+from quorate.node.common.parts.one_way_latencies import LOWER_MS, Draw, LatencySummary, RoundTrips, merge_round_trips
 
 FRESH_SHARES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
@@ -26,7 +26,7 @@ _NO_WAIT = dict.fromkeys(QUANTILES, 0.0)
 """A get with r=1 waits for no other replica."""
 
 
-def links_of(measured: Measured, peers: Sequence[int]) -> dict[int, Link]:
+def links_of(measured: LatencySummary, peers: Sequence[int]) -> dict[int, Link]:
     """The latency distributions to each of `peers`. For a peer with too few measurements, those of all peers are
     pooled.
 
@@ -41,7 +41,7 @@ def _draws(by_peer: dict[int, RoundTrips], peers: Sequence[int]) -> dict[int, tu
     known = {peer: by_peer[peer] for peer in peers if peer in by_peer}
     found = {peer: trips.draws() for peer, trips in known.items() if trips.count >= STALENESS_PEER_SAMPLES_MIN}
     if len(found) < len(peers):
-        together = joined(by_peer.values()).draws()
+        together = merge_round_trips(by_peer.values()).draws()
         found |= {peer: together for peer in peers if peer not in found}
     return found
 

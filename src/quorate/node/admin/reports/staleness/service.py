@@ -29,15 +29,15 @@ from quorate.node.admin.reports.staleness.figures import configurations, links_o
 from quorate.node.admin.reports.staleness.trials import TIMES_MS, Trials
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.one_way_latencies import Measured
+from quorate.node.common.parts.one_way_latencies import LatencySummary
 
 _Kind = tuple[int, bool]
 """(n, whether writes are fsynced) of a bucket. Buckets with the same pair share one simulation."""
 
 
-class _Computed(NamedTuple):
+class _ComputedFigures(NamedTuple):
     at_ms: float
-    measured: Measured
+    measured: LatencySummary
     trials: Trials
 
 
@@ -46,7 +46,7 @@ class Staleness(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._kept: dict[_Kind, _Computed] = {}
+        self._cache: dict[_Kind, _ComputedFigures] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False
 
@@ -65,9 +65,9 @@ class Staleness(Component):
         self._waiting.append((bucket, reply))
         if not self._running:
             self._running = True
-            run(self._work())
+            run(self._compute_queued())
 
-    async def _work(self) -> None:
+    async def _compute_queued(self) -> None:
         while self._waiting:
             bucket, reply = self._waiting.pop(0)
             reply(await self._answer(bucket))
@@ -77,14 +77,14 @@ class Staleness(Component):
         view = self._view.bucket(bucket)
         kind = (view.properties.n, view.synced)
         now_ms = self._ports.clock.monotonic_ms()
-        self._kept = {known: found for known, found in self._kept.items() if now_ms - found.at_ms < STALENESS_KEPT_MS}
-        if kind not in self._kept:
+        self._cache = {known: found for known, found in self._cache.items() if now_ms - found.at_ms < STALENESS_KEPT_MS}
+        if kind not in self._cache:
             reason = await self._compute(view, kind)
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
                 return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
             now_ms = self._ports.clock.monotonic_ms()
-        found = self._kept[kind]
+        found = self._cache[kind]
         trials = found.trials
         document = {
             **self._head(bucket, view, found.measured),
@@ -99,7 +99,7 @@ class Staleness(Component):
         }
         return Admin(document)
 
-    def _head(self, bucket: bytes, view: BucketView, measured: Measured) -> dict[str, Any]:
+    def _head(self, bucket: bytes, view: BucketView, measured: LatencySummary) -> dict[str, Any]:
         regions = region_lags(self._node)
         return {
             "bucket": bucket.decode(errors="backslashreplace") if bucket else None,
@@ -136,7 +136,7 @@ class Staleness(Component):
         while trials.done < STALENESS_TRIALS:
             trials.run(min(slice_trials, STALENESS_TRIALS - trials.done))
             await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
-        self._kept[kind] = _Computed(self._ports.clock.monotonic_ms(), measured, trials)
+        self._cache[kind] = _ComputedFigures(self._ports.clock.monotonic_ms(), measured, trials)
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
