@@ -227,6 +227,10 @@ PIPELINE_PATIENCE_MS: Final = 10_000
 """How long a pipelined command waits for an overloaded node."""
 BLOCKED_INPUT_BYTES_MAX: Final = 16 * MIB
 """A client that waits in a blocking pop is disconnected if it sends more than this many bytes of further commands."""
+POP_WAIT_MS: Final = 7
+"""How long a blocked pop (BLPOP) waits at its keys' leader. After that, a push wakes the client's node instead."""
+WAITING_POPS_MAX: Final = 256
+"""How many pops may wait at one node's leaders."""
 WATCH_RENEWAL_MS: Final = 1_000
 """While clients block on a key (BLPOP), their node reads it again at this interval, in case a wake-up was lost."""
 WATCH_WAKE_MS: Final = 100

@@ -64,7 +64,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
     """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
-    later."""
+    later. In a `RUN_BATCH`, nonzero if its pop may wait for elements."""
     puts: Body = b""
     """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN` or `RUN_BATCH`, the programs."""
 

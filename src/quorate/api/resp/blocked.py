@@ -1,5 +1,7 @@
 """Runs a blocking command: it tries once, and then waits in a line for each of its keys (`data.waiting`).
 
+A pop's first attempt may wait briefly at the leader (`node.consistent.groups.waiting_pops`).
+
 As in Redis, the connection runs no other command until the reply, and the command does not wait in a transaction or
 script. It needs a `conflicts=none` bucket, where each element goes to one client.
 
@@ -142,6 +144,9 @@ class BlockedClient:
         """The reply with the popped elements, until `hand_over` delivers it."""
         connection.block(call.pending, self)
 
+    def is_waiting(self) -> bool:
+        return self._waited or self._pop is None
+
     def advance(self) -> None:
         """Take the next step of the state machine, unless an attempt is in flight."""
         connection = self._connection
@@ -234,11 +239,18 @@ class BlockedClient:
             raise Declined
         else:
             take, encode = request.pop
-            ran = await programs.run_take(call, take._replace(keys=keys, skips_other_types=self._waited))
+            if self._waited:
+                take = take._replace(keys=keys, skips_other_types=True)
+            ran = await programs.run_take(call, take, self._may_wait_at_leader())
             taken = None if (found := ran.taken()) is None else encode(found)
         if taken is None:
             self._seen = dict(zip(keys, ran.seen, strict=True))
         return taken
+
+    def _may_wait_at_leader(self) -> bool:
+        server, ends_ms = self._server, self._ends_ms
+        has_time = ends_ms is None or ends_ms - server.clock.monotonic_ms() > limits.POP_WAIT_MS
+        return has_time and not self._waited and server.pops_in_flight <= limits.WAITING_POPS_MAX
 
     async def _take(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace

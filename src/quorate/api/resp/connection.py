@@ -66,6 +66,9 @@ _HALF_CLOSED_MS: Final = 500.0
 class Blocked(Protocol):
     """A blocking command, as its connection sees it."""
 
+    def is_waiting(self) -> bool:
+        """False until the first attempt has found nothing."""
+
     def hand_over(self) -> None:
         """Called when this command's reply is the next to be written, or the connection is lost."""
 
@@ -562,6 +565,9 @@ class RespConnection(Client):
         """Update the memory accounting after a running command has taken more."""
         if self.held_bytes - self._counted_bytes > limits.CLIENT_UNCOUNTED_BYTES:
             self.count_memory()
+
+    def is_blocked(self) -> bool:
+        return bool(self.blocked) and next(iter(self.blocked.values())).is_waiting()
 
     def idle_ms(self) -> float:
         return self.server.now_ms - self.received_ms

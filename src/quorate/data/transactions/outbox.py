@@ -52,6 +52,8 @@ class Submission:
         """None once it has been called."""
         self.group: Group = ()
         """The group of the keys, if the caller has just looked it up."""
+        self.may_wait = False
+        """True for a blocked pop. If it has a batch to itself, that may wait at the leader for an element."""
 
     def keeps_resolving(self, age_ms: float) -> bool:
         session = self.session
@@ -199,7 +201,8 @@ class Outbox:
         if transactions.takes_batches():
             programs = [[one.program for one in taken] for _, taken in batch.parts]
             uses = [(one.keys[0], one.kind != READS) for _, taken in batch.parts for one in taken]
-            result = await self._put(batch, transactions.label_batch(batch.group, slot, programs, uses))
+            waits = batch.count == 1 and batch.parts[0][1][0].may_wait
+            result = await self._put(batch, transactions.label_batch(batch.group, slot, programs, uses, waits))
         else:
             alone = batch.parts[0][1][0]
             result = await self._put(batch, transactions.label_program(alone.keys[0], alone.program))

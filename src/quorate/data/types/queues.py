@@ -158,11 +158,21 @@ class Take(NamedTuple):
                 await session.pause()  # There may be many keys, and the store may answer each immediately.
             if self.skips_other_types and not await holds(session, key, self.kind):
                 continue
+            if len(self.keys) > 1 and await _is_absent_at_leader(session, key):
+                continue
             if self.target is not None:
                 return await move(session, key, self.target, self.last, self.to_last)
             if taken := await take(session, key, self.kind, self.last, self.count_max, will_undo):
                 return taken
         return None
+
+
+async def _is_absent_at_leader(session: Session, key: Key) -> bool:
+    """Workers name several queues, of which most are empty. This costs far less than a pop that finds nothing."""
+    workspace = session.workspace
+    if workspace is None or not workspace.at_leader or workspace.open_value(key) is not None:
+        return False
+    return not (await session.get(key)).found
 
 
 async def holds(session: Session, key: Key, kind: bytes) -> bool:

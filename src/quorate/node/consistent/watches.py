@@ -82,7 +82,11 @@ class Watches:
             self._open.pop(watch.number, None)
 
     def is_awaited(self, key: KeyName) -> bool:
-        return key in self._awaited and self._age_ms(key) < 2 * _KEPT_MS
+        return (key in self._awaited and self._age_ms(key) < 2 * _KEPT_MS) or self.has_waiting_pop(key)
+
+    def has_waiting_pop(self, key: KeyName) -> bool:
+        waiting = self._groups.executor.waiting_pops
+        return bool(waiting.pops) and waiting.first_for(self._storage_key(key)) is not None
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
         await together(self._waiters_of(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
@@ -100,10 +104,13 @@ class Watches:
 
     def _locate(self, name: KeyName) -> tuple[bytes, int]:
         """Return a key's storage key, and the replica that keeps its watches; 0 if none is usable."""
+        key, view = self._storage_key(name), self._node.view
+        return key, self._groups.leader_of(view.placement_of(key))
+
+    def _storage_key(self, name: KeyName) -> bytes:
         node, (bucket, key) = self._node, name
-        partition, placement = node.place(node.view.bucket(bucket), bucket, key)
-        replica = self._groups.leader_of(placement)
-        return storage_key(partition, node.view.bucket_epochs.live(bucket), key), replica
+        partition = node.place(node.view.bucket(bucket), bucket, key)[0]
+        return storage_key(partition, node.view.bucket_epochs.live(bucket), key)
 
     def _announce(self, key: KeyName) -> None:
         node = self._node
@@ -195,6 +202,7 @@ class _Watchers:
             self._entries.setdefault(key, {})[watch] = entry
             self._count += 1
             self._task.wake(_KEPT_MS)
+            self._groups.executor.waiting_pops.on_watched(key)
         self.check_soon(key)
 
     def when_served(self, key: bytes, reply: _Reply) -> None:

@@ -88,6 +88,11 @@ def is_repeatable(step: Step | None) -> bool:
     return step is None or step.action in (WRITE, COMMIT_ALL, RUN, RUN_BATCH)
 
 
+def may_wait(step: Step | None) -> bool:
+    """True if a healthy leader may delay its answer to this step."""
+    return step is not None and (step.action == RESERVE or (step.action == RUN_BATCH and step.lease_ms > 0))
+
+
 def is_speculative(request: object) -> bool:
     """True for a `RESERVE` whose sender accepts a value that may be undecided."""
     if not isinstance(request, PutRequest) or request.step is None:
@@ -211,11 +216,11 @@ class Transactions(Protocol):
         """True if the cluster's feature level allows `label_batch`."""
 
     def label_batch(
-        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
     ) -> tuple[PutRequest, Callable[[], None]]:
         """Like `label`, for the put that takes a batch to the leader. No other unanswered batch may have this `slot`.
 
-        `uses` has each program's first key, and whether the program may write.
+        `uses` has each program's first key, and whether the program may write. A batch that `waits` is one blocked pop.
         """
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
@@ -264,6 +269,9 @@ class Transactions(Protocol):
 
     def is_awaited(self, key: KeyName) -> bool:
         """True if a client of any node has recently been blocked in a pop from this key."""
+
+    def has_waiting_pop(self, key: KeyName) -> bool:
+        """True if a pop from this key waits at this node's leader, which will serve it after the running batch."""
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
         """Wait until the blocked pops of these keys have tried their current versions, for at most `PUSH_WAIT_MS`."""

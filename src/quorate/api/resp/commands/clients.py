@@ -135,7 +135,7 @@ def _line(connection: RespConnection) -> bytes:
     """Describe a client with Redis's fields. `cmd` is its last unanswered command, and unmeasured buffers show 0."""
     subscribed = [0] * 3 if connection.subscriber is None else list(map(len, connection.subscriber.names))
     queued, usage = connection.transaction, connection.pending[-1].usage if connection.pending else None
-    flags = "P" * any(subscribed) + "x" * (queued is not None) + "b" * bool(connection.blocked)
+    flags = "P" * any(subscribed) + "x" * (queued is not None) + "b" * connection.is_blocked()
     flags += "t" * (connection.tracker is not None)
     return (
         f"id={connection.number} addr={connection.address} laddr={_local_address(connection)} "

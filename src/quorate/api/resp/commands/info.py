@@ -59,7 +59,7 @@ def _clients(server: RespListener, account: Account) -> Fields:
         "connected_clients": len(server.connections),
         "maxclients": server.connections_max,
         "tracking_clients": len(server.tracking.trackers),
-        "blocked_clients": sum([bool(one.blocked) for one in clients]),
+        "blocked_clients": sum([one.is_blocked() for one in clients]),
         "pubsub_clients": sum([one.subscriber is not None for one in clients]),
         "watching_clients": sum([bool(one.watched) for one in clients]),
     }

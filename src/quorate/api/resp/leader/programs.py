@@ -60,6 +60,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     has_former_names: bool = False
     library: bytes = b""
     """For FCALL, the id of the code that the client's node has found."""
+    may_wait: bool = False
 
 
 class Ran(msgspec.Struct, array_like=True, gc=False):
@@ -111,9 +112,10 @@ async def run_commands(
     return ran.replies
 
 
-async def run_take(call: Call, take: Take) -> Ran:
+async def run_take(call: Call, take: Take, may_wait: bool = False) -> Ran:
+    """With `may_wait`, the pop can stay at the leader for `POP_WAIT_MS`, until there is an element."""
     command = list(call.command) if call.connection.announces else None
-    return await _send_alone(call, take.all_keys, False, Program(take, command=command))
+    return await _send_alone(call, take.all_keys, False, Program(take, command=command, may_wait=may_wait))
 
 
 async def run_without_blocking(call: Call, keys: Sequence[Key]) -> Ran:
@@ -179,7 +181,7 @@ async def _send(
 
     def submit(resume: outbox.Resume) -> None:
         submission = Submission(call, list(keys), _encode(program), kind, resume)
-        submission.group = group
+        submission.group, submission.may_wait = group, program.may_wait
         sequence.submit(submission)
 
     result = await steps.Wait(submit)

@@ -93,7 +93,7 @@ class ProgramRunner:
         workspace = LeaderWorkspace(server.store, keys, server.database.random)
         call = _LeaderCall(connection, workspace, account, program)
         try:
-            if self._fed[0] is keys and self._overtakes_waiters(program):
+            if self._fed[0] is keys and self._fed[1] and self._overtakes_waiters(program):
                 keys.postpone()
                 return None
             ran = run_program(workspace, _run(call, program) if program.take is None else _take(call, program.take))
@@ -102,8 +102,9 @@ class ProgramRunner:
         if ran is None or MISSING in ran.replies:
             return None
         call.add_effects(ran, keys)
-        if ran.pushed:
-            self._fed = keys, {*ran.pushed, *(self._fed[1] if self._fed[0] is keys else ())}
+        if call.pushed:
+            fed = {*ran.pushed, *filter(server.store.transactions().has_waiting_pop, call.pushed)}
+            self._fed = keys, (fed | self._fed[1] if self._fed[0] is keys else fed)
         return None if ran.published and not program.may_publish else _encode(ran)
 
     def _overtakes_waiters(self, program: Program) -> bool:

@@ -41,6 +41,8 @@ class WaitingRequest:
         self.begun = False
         self.waits = 0
         """How often a program has had to wait for its keys (`node.consistent.groups.programs`)."""
+        self.waits_until_ms = 0.0
+        """When a pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""
         self.has_first_region_lease = False
         """True if this node holds the key's cross-region lease for this request
         (`node.available.leases.first_region`)."""

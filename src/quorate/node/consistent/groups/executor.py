@@ -34,6 +34,7 @@ from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot,
 from quorate.node.consistent.groups.leader import Leader, Reply
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.node.consistent.groups.waiting_pops import WaitingPops
 from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.proposals import OwnEvents, apply_once
 from quorate.replica.registers.register_store import Held
@@ -123,6 +124,7 @@ class Executor:
         self._registers = node.storage.registers
         self._first_actor: Actor = 0
         self.run_program: RunProgram = lambda program, keys: None
+        self.waiting_pops = WaitingPops(node)
         self._programs_ms = 0.0
         self._cold_reads = node.storage.cold_reads
         self._may_wait = False
@@ -185,6 +187,8 @@ class Executor:
             return False
         syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
         if write.encode(node, leader.ballot):
+            if self.waiting_pops.pops:
+                self.waiting_pops.on_written(write)
             leader.write(key, write.body, write.store(node), bucket.synced or syncs_step, write.changes_pending)
         synced = syncs_step or (bucket.synced and bool(write.body)) or leader.awaits_sync(key)
         for one, result in zip(batch, results, strict=True):
@@ -230,6 +234,8 @@ class Executor:
         pushes = [write.store(node) for write in writes]
         synced = any(node.view.bucket_of(write.key).synced for write in writes)
         has_transaction = any(write.trace for write in writes)
+        for write in writes if self.waiting_pops.pops else ():
+            self.waiting_pops.on_written(write)
         for write, push in zip(writes, pushes, strict=True):
             leader.write(write.key, write.body, push, synced or len(writes) > 1, has_transaction)
         synced = synced or (has_transaction and self._registers.syncs_transactions)
@@ -267,6 +273,10 @@ class Executor:
             return False
         if (keys.unloaded or (batch or keys).is_held) and job.requests[0].waits < _WAITS_MAX:
             return self._wait_for_keys(job, keys.unloaded)
+        if step.lease_ms and batch is not None and batch.has_only_read():
+            read = [write.key for write in keys.used()[1:]]
+            if self.waiting_pops.hold(job.key, job.requests[0], delivery, read):
+                return True
         result, writes = keys.conclude(request, delivery, reply) if batch is None else batch.conclude(request)
         self._append(leader, job, result, [write.key for write in writes], writes)
         if batch is not None:

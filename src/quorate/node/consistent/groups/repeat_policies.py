@@ -18,7 +18,7 @@ from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
 from quorate.node.consistent.groups.service import Groups
 from quorate.values.requests import PutRequest
-from quorate.values.transactions.protocol import RESERVE, is_repeatable
+from quorate.values.transactions.protocol import is_repeatable, may_wait
 
 
 def _is_leaders_fault(failure: Failure) -> bool:
@@ -95,9 +95,9 @@ class WriteRepeats(RepeatById):
         """True if this node takes over from a silent leader, and leaves it to the sender to repeat the write."""
         self.is_repeatable = self.is_repeatable or self._is_numbered
         self.may_take_over = may_lead and self.is_repeatable
-        # A transaction's lock request may wait in the leader's queue. That must not mark the leader as slow, or the
-        # unlock would be sent to another replica.
-        self.target_may_wait = step is not None and step.action == RESERVE
+        # A lock request or a blocked pop may wait at the leader. That must not mark the leader as slow, or the unlock
+        # would be sent to another replica.
+        self.target_may_wait = may_wait(step)
         self.measures_load = not self.target_may_wait
 
     def as_repeat(self, request: Any) -> Any:

@@ -82,6 +82,7 @@ class Committer:
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
         self.watches = watches = Watches(node, groups)
         self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
+        self.has_waiting_pop = watches.has_waiting_pop
         self._batch_keys = BatchKeys(node, groups)
         self._builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
@@ -128,7 +129,7 @@ class Committer:
         return self._node.view.level >= LEVEL_0_12
 
     def label_batch(
-        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]]
+        self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
     ) -> tuple[PutRequest, Callable[[], None]]:
         traffic = self._node.load.traffic
         for (bucket, key), writes in uses:
@@ -138,7 +139,8 @@ class Committer:
         traffic.countdown += 1  # The router counts the put, whose key is of no interest.
         used = next((key for key, writes in uses if writes), uses[0][0])
         holder = self._batch_keys.beside(self._live(used), group, slot)
-        request, close = self.label(PutRequest(*holder, step=Step(RUN_BATCH, puts=_encode(batch))))
+        step = Step(RUN_BATCH, lease_ms=limits.POP_WAIT_MS if waits else 0, puts=_encode(batch))
+        request, close = self.label(PutRequest(*holder, step=step))
         return request, self._backup_pause.counted(close)
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:

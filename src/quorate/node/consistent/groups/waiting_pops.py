@@ -1,0 +1,115 @@
+"""Lets a blocked pop that finds nothing wait briefly at the leader, which then serves it in the entry of the push.
+
+The leader only delays the pop's batch, and runs it again later. So repeats and takeovers treat it like any other batch.
+
+The wait lasts no longer than a slow round. A node that loses power says nothing, so a longer wait would give it
+elements that its clients never get. Afterwards the node watches the keys instead (`node.consistent.watches`).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from quorate.base.failure import Failure
+from quorate.base.limits import POP_WAIT_MS, WAITING_POPS_MAX
+from quorate.node.common.context import NodeContext
+from quorate.node.common.parts.key_queues import WaitingRequest
+from quorate.node.consistent.groups.key_writes import KeyWrite
+from quorate.values.expiry.key_epochs import holds_values
+from quorate.values.requests import Delivery
+
+_DISCONNECTED: Final = Failure("unavailable", "the connection to the key's leader was interrupted; try again")
+
+
+class _Pop:
+    def __init__(self, batch_key: bytes, request: WaitingRequest, sender: int, keys: list[bytes]) -> None:
+        self.batch_key = batch_key
+        self.request = request
+        self.sender = sender
+        self.keys = keys
+
+
+class WaitingPops:
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self.pops: list[_Pop] = []
+        """Oldest first. None has a key for which an older client waits through a watch."""
+        self._watch_due_ms: dict[bytes, float] = {}
+        """The keys whose pops have just stopped waiting, with the time by which their watches should be here."""
+        self._has_timer = False
+
+    def hold(self, batch_key: bytes, request: WaitingRequest, delivery: Delivery, keys: list[bytes]) -> bool:
+        """Keep a batch until one of the storage `keys` gets elements. Returns False if it must be answered now."""
+        pops, watched = self.pops, self._node.storage.registers.watched
+        now_ms = self._node.ports.clock.monotonic_ms()
+        until_ms = request.waits_until_ms = request.waits_until_ms or now_ms + POP_WAIT_MS
+        has_time = now_ms < until_ms < request.ends_ms - 4 * POP_WAIT_MS
+        if not (has_time and keys) or delivery.attempt or len(pops) >= WAITING_POPS_MAX:
+            return False
+        for key in keys:
+            if key in watched or self._watch_due_ms.get(key, 0.0) > now_ms:
+                return False
+        request.begun, place = False, len(pops)
+        while place and pops[place - 1].request.waits_until_ms > until_ms:
+            place -= 1
+        pops.insert(place, _Pop(batch_key, request, delivery.member, keys))
+        self._set_timer(now_ms)
+        return True
+
+    def first_for(self, key: bytes) -> _Pop | None:
+        for pop in self.pops:
+            if key in pop.keys:
+                return pop
+        return None
+
+    def on_written(self, write: KeyWrite) -> None:
+        """Call this before the leader gets the write, so that the pop runs before the entry is closed."""
+        record = write.value.record
+        if self.first_for(write.key) is not None and record is not None and holds_values(record):
+            self._node.ports.scheduler.call_soon(partial(self._serve, write.key))
+
+    def on_watched(self, key: bytes) -> None:
+        """End the waits for `key`. Their clients then watch it too, so that all are served in order of arrival."""
+        while (pop := self.first_for(key)) is not None:
+            self._end_wait(pop)
+
+    def on_term_ended(self) -> None:
+        while self.pops:
+            self._end_wait(self.pops[0])
+
+    def on_disconnected(self, member: int) -> None:
+        """Take nothing for a node that may have crashed."""
+        for pop in [pop for pop in self.pops if pop.sender == member]:
+            self.pops.remove(pop)
+            pop.request.answer(_DISCONNECTED)
+
+    def _serve(self, key: bytes) -> None:
+        """Run the oldest pop of `key`. If it leaves elements, its own write calls the next."""
+        pop = self.first_for(key)
+        if pop is not None:
+            self.pops.remove(pop)
+            self._run_again(pop)
+
+    def _end_wait(self, pop: _Pop) -> None:
+        self.pops.remove(pop)
+        pop.request.waits_until_ms = -1.0
+        self._node.ports.scheduler.call_soon(partial(self._run_again, pop))
+
+    def _run_again(self, pop: _Pop) -> None:
+        pop.request.arrived_ms = self._node.ports.clock.monotonic_ms()  # The wait does not count as latency.
+        self._node.queues.resume(pop.batch_key, [pop.request])
+
+    def _set_timer(self, now_ms: float) -> None:
+        if self.pops and not self._has_timer:
+            self._has_timer = True
+            self._node.ports.scheduler.call_later(max(0.0, self.pops[0].request.waits_until_ms - now_ms), self._on_time)
+
+    def _on_time(self) -> None:
+        self._has_timer, now_ms = False, self._node.ports.clock.monotonic_ms()
+        self._watch_due_ms = {key: due_ms for key, due_ms in self._watch_due_ms.items() if due_ms > now_ms}
+        while self.pops and self.pops[0].request.waits_until_ms <= now_ms + 1:  # Timers are rounded to 1 ms.
+            for key in self.pops[0].keys:
+                self._watch_due_ms[key] = now_ms + POP_WAIT_MS
+                self.on_watched(key)
+        self._set_timer(now_ms)
