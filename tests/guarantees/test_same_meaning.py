@@ -8,8 +8,8 @@ import pytest
 
 from tests.guarantees.support.clusters import Client, configure, session_at
 from tests.guarantees.support.commands import MEMBERS, code_or_value, every_kind
-from tests.guarantees.support.links import EU, US, Regions
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.guarantees.support.links import EU, US, between_regions, two_regions
+from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
 from tests.unit.resp_session import command
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.transaction_cluster import TransactionCluster
@@ -43,7 +43,7 @@ TRANSCRIPT = [
     ],
 )
 def test_commands_get_the_same_replies_however_they_are_sent(conflicts: str, form: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for line, expected in TRANSCRIPT:
         session = session_at(cluster, cluster.fallback)
         for sent in on_numbered_key(0, form.format(line)).split("; "):
@@ -75,8 +75,8 @@ def test_an_edit_that_changes_no_byte_keeps_the_content_type_and_counts_as_a_wri
 @pytest.mark.slow
 @pytest.mark.parametrize("write", ["INCR b:k", "SET b:k 1 KEEPTTL"])
 def test_getex_from_another_region_succeeds_on_a_busy_key(write: str) -> None:
-    cluster = Regions()
-    cluster.between_regions_ms = 0  # Leaves the usual 40 ms.
+    cluster = two_regions()
+    cluster.postpones = between_regions(0)  # Leaves the usual 40 ms.
     cluster.call(EU, "KV.BUCKET b conflicts=none; wait 2000; INCR b:k")
     writer = session_at(cluster, EU)
     for delay_ms in range(0, 1_200, 30):
@@ -90,7 +90,7 @@ def test_getex_from_another_region_succeeds_on_a_busy_key(write: str) -> None:
 
 @pytest.mark.extended
 def test_getex_changes_only_strings_and_counters() -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     strings = {"SET @ a": b"a", "INCR @": b"1", "SET @ 5; INCR @": b"6", "SADD @ a; SET @ b": b"b"}
     absent = ["GET @", "INCR @; DEL @", "SADD @ a; SREM @ a", "SADD @ a; PEXPIRE @ 5; wait 10"]
     others = ["SADD @ a", f"SADD @ {MEMBERS}", "HINCRBY @ f 1", "ZADD @ 1 a", "PFADD @ a", "RPUSH @ a", "XADD @ * f 1"]

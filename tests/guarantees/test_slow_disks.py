@@ -75,14 +75,12 @@ WITH_CONSENSUS = {
 CASES = [(family, bucket) for family in FAMILIES for bucket in BUCKETS] + [(one, BUCKETS[2]) for one in WITH_CONSENSUS]
 
 
-class PagedCluster(RedisCluster):
+def paged_cluster(bucket):
     """Four nodes, on which a collection of 40 members has several levels of pages."""
-
-    def __init__(self, bucket):
-        MembershipCluster.__init__(self, 4, options=NodeOptions(page_fanout=4))
-        self.world.run(3_000)
-        assert not isinstance(self.call(1, f"KV.BUCKET b {bucket}"), Exception)
-        self.world.run(1_000)
+    cluster = RedisCluster(anti_entropy=False, options=NodeOptions(page_fanout=4))
+    assert not isinstance(cluster.call(1, f"KV.BUCKET b {bucket}"), Exception)
+    cluster.world.run(1_000)
+    return cluster
 
 
 def empty_caches(cluster, blocked, read_ms=READ_MS):
@@ -128,8 +126,8 @@ def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
 @pytest.mark.sample(8)
 @pytest.mark.parametrize(("family", "bucket"), CASES)
 def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
-    cluster, blocked = PagedCluster(bucket), set()
-    assert run_family(cluster, family, READ_MS, blocked) == run_family(PagedCluster(bucket), family, 0, set())
+    cluster, blocked = paged_cluster(bucket), set()
+    assert run_family(cluster, family, READ_MS, blocked) == run_family(paged_cluster(bucket), family, 0, set())
     assert not blocked, "\n".join(blocked)
     assert cold_reads(cluster)
 
@@ -140,7 +138,7 @@ def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
     "setup", ["KV.INDEX CREATE b by_f5 f5", "KV.FEED ON b", "CONFIG SET notify-keyspace-events KEA"]
 )
 def test_derived_rows_are_updated_without_blocking(setup, bucket):
-    cluster, blocked = PagedCluster(bucket), set()
+    cluster, blocked = paged_cluster(bucket), set()
     assert not isinstance(reply := cluster.call(1, setup), Exception), reply
     send(cluster, 1, "PSUBSCRIBE *")
     cluster.world.run(2_000)
@@ -152,7 +150,7 @@ def test_derived_rows_are_updated_without_blocking(setup, bucket):
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("family", ["strings", "counters", "sets"])
 def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
-    cluster, blocked = PagedCluster(bucket), set()
+    cluster, blocked = paged_cluster(bucket), set()
     cluster.part(4)
     cluster.world.run(3_000)
     run_family(cluster, family, READ_MS, blocked, nodes=(1, 2, 3))
@@ -165,7 +163,7 @@ def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_no_command_of_the_comparison_with_redis_blocks(bucket):
-    cluster, blocked, random = PagedCluster(bucket), set(), Random(1)
+    cluster, blocked, random = paged_cluster(bucket), set(), Random(1)
     assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
     lines = [one for one in (*LINES, *CONDITIONAL, *REDIS_8) if " key" in one.text]
     for line in {one.text.split()[0]: one for one in reversed(lines)}.values():
@@ -179,7 +177,7 @@ def test_no_command_of_the_comparison_with_redis_blocks(bucket):
 @pytest.mark.parametrize("bucket", BUCKETS[:2])
 @pytest.mark.parametrize("write", ["KV.PUT b:k @ OP @", "SADD b:k " + members("#-@")], ids=["value", "set"])
 def test_concurrent_versions_merge_without_blocking(write, bucket):
-    cluster, blocked = PagedCluster(bucket), set()
+    cluster, blocked = paged_cluster(bucket), set()
     (first, second, _), (fallback,) = cluster.preference_list(b"k")
     cluster.part(first, fallback)
     for node in first, second:
@@ -235,7 +233,7 @@ def test_a_long_scan_waits_for_few_reads_at_a_time(named):
 @pytest.mark.extended
 @pytest.mark.parametrize("query", ["KV.RANGE b:{#}", "KV.QUERY b by_f EQ #"], ids=["ranges", "index"])
 def test_scans_that_arrive_together_wait_for_the_disk_in_turn(query):
-    cluster = PagedCluster(BUCKETS[0])
+    cluster = paged_cluster(BUCKETS[0])
     cluster.call(1, "KV.INDEX CREATE b by_f f; wait 2000; " + "; ".join(f"HSET b:{{{n}}}k f {n}" for n in range(30)))
     empty_caches(cluster, set())
     clients, waited_ms = [send(cluster, 1, query.replace("#", str(number))) for number in range(30)], [0]
@@ -250,7 +248,7 @@ def test_scans_that_arrive_together_wait_for_the_disk_in_turn(query):
 
 @pytest.mark.extended
 def test_the_search_for_unused_pages_takes_a_small_share_of_a_slow_disk():
-    cluster, read_ms = PagedCluster(BUCKETS[0]), 20
+    cluster, read_ms = paged_cluster(BUCKETS[0]), 20
     cluster.call(
         1, "; ".join(f"SADD b:{number} {members('m#', 10)}" for number in range(60)) + "; wait 30000; SET b:k 1"
     )
@@ -264,7 +262,7 @@ def test_the_search_for_unused_pages_takes_a_small_share_of_a_slow_disk():
 
 @pytest.mark.parametrize("bucket", BUCKETS)
 def test_a_read_of_a_cached_key_overtakes_disk_reads_which_keep_their_order(bucket):
-    cluster = PagedCluster(bucket)
+    cluster = paged_cluster(bucket)
     empty_caches(cluster, set(), read_ms=100)
     cluster.call(1, "SET b:{k}hot 1; wait 500; PING")
     cold = session_of(cluster, 1)

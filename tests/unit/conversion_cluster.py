@@ -54,10 +54,8 @@ class ConversionCluster(MembershipCluster):
         self.world.run(5)
 
 
-def started(
-    size: int = 3, conflicts: str = "siblings", kind: type[ConversionCluster] = ConversionCluster, **more: Any
-) -> ConversionCluster:
-    cluster = kind(size, **more)
+def started(size: int = 3, conflicts: str = "siblings", **more: Any) -> ConversionCluster:
+    cluster = ConversionCluster(size, **more)
     cluster.world.run(3_000)
     cluster.convert(conflicts)
     return cluster

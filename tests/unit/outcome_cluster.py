@@ -8,7 +8,6 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import Context
-from quorate.net.messages import PeerMessage
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
@@ -20,17 +19,10 @@ KINDS = [*WRITABLE, "none"]
 
 class OutcomeCluster(MembershipCluster):
     def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
-        self.deaf: set[int] = set()
-        self.lost: tuple[tuple[type, ...], list[int]] = (), []
-        """Messages of these kinds do not reach these nodes."""
         defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
         super().__init__(size, defaults=defaults, anti_entropy="options" not in more, **more)
         self.world.run(3_000)
         self.replicas, self.others = self.preference_list(KEY)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if target not in self.deaf and not (isinstance(message, self.lost[0]) and target in self.lost[1]):
-            super().transmit(sender, target, message)
 
     def do(self, node: int, line: str) -> Any:
         session = session_of(self, node)

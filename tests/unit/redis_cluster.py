@@ -15,15 +15,21 @@ EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 
 
 class RedisCluster(MembershipCluster):
-    """Four nodes. `first` coordinates the changes of `b:k`, and `second` is another of its replicas."""
+    """`first` coordinates the changes of `b:k`. `second` is another of its replicas."""
 
-    def __init__(self, *properties: str) -> None:
-        super().__init__(4, anti_entropy=True)
+    def __init__(self, *properties: str, size: int = 4, anti_entropy: bool = True, **more: Any):
+        super().__init__(size, anti_entropy=anti_entropy, **more)
         self.world.run(3_000)
-        (self.first, self.second, _), (self.fallback,) = self.preference_list(b"k")
+        replicas, fallbacks = self.preference_list(b"k")
+        self.first, self.second = [*replicas, 0][:2]
+        self.fallback = fallbacks[0] if fallbacks else 0
         if properties:
             self.call(self.first, "KV.BUCKET b " + " ".join(properties))
             self.world.run(1_000)
+
+    def follow_tag(self) -> None:
+        """Let `first`, `second` and `fallback` be those of the keys with the tag `{k}`."""
+        (self.first, self.second, _), (self.fallback,) = self.preference_list(b"{k}")
 
     def call(self, node: int, lines: str) -> Any:
         """The reply to the last of the commands in `lines`, which share a connection."""
@@ -59,19 +65,18 @@ class RedisCluster(MembershipCluster):
         return self.call(self.second, "KV.GET b:k")[0].decode()
 
 
-class TaggedCluster(RedisCluster):
-    """`first` and `second` are replicas of all keys with the tag `{k}`."""
-
-    def __init__(self, *properties: str) -> None:
-        super().__init__(*properties)
-        (self.first, self.second, _), (self.fallback,) = self.preference_list(b"{k}")
+def tagged_cluster(*properties: str) -> RedisCluster:
+    """Four nodes, of which `first` and `second` are replicas of all keys with the tag `{k}`."""
+    cluster = RedisCluster(*properties)
+    cluster.follow_tag()
+    return cluster
 
 
 def on_numbered_key(number: int, lines: str) -> str:
     return lines.replace("@", f"b:{{k}}{number}")
 
 
-def race(cluster: TaggedCluster, *sent: tuple[int, int, str]) -> list[Any]:
+def race(cluster: RedisCluster, *sent: tuple[int, int, str]) -> list[Any]:
     """Send each (delay in ms, node, command) on a connection of its own. Returns the replies."""
     sessions = []
     for delay_ms, node, line in sent:
@@ -84,7 +89,7 @@ def race(cluster: TaggedCluster, *sent: tuple[int, int, str]) -> list[Any]:
     return [session.replies()[0] for session in sessions]
 
 
-def apart(cluster: TaggedCluster, cases: list[tuple[str, str, str]], wait_ms: int = 0) -> None:
+def apart(cluster: RedisCluster, cases: list[tuple[str, str, str]], wait_ms: int = 0) -> None:
     """For each key: commands before a partition, on one side, and `wait_ms` later on the other."""
     for step, node in enumerate((cluster.first, cluster.first, cluster.second)):
         for number, case in enumerate(cases):
@@ -103,13 +108,13 @@ def send(cluster: MembershipCluster, node: int, line: str) -> Session:
     return session
 
 
-def disagree(cluster: TaggedCluster) -> None:
+def disagree(cluster: RedisCluster) -> None:
     """`first` and `second` both coordinate, and both reach the third replica."""
     cluster.cut(cluster.first, cluster.second)
     cluster.world.run(10)
 
 
-def hold_back(cluster: TaggedCluster, sender: int, kinds: type | tuple[type, ...]) -> Callable[[], None]:
+def hold_back(cluster: RedisCluster, sender: int, kinds: type | tuple[type, ...]) -> Callable[[], None]:
     """Delay these messages of `sender` until the result is called."""
     transmit, held = cluster.transmit, []
 
@@ -137,14 +142,13 @@ def is_refused(reply: Any) -> bool:
     return str(reply).startswith("UNAVAILABLE") and "majority" in str(reply)
 
 
-class Regions(TaggedCluster):
+class Regions(RedisCluster):
     """Three regions of three nodes. `eu` is the first, 80 ms from `us` and 300 ms from `ap`."""
 
-    def __init__(self, *properties: str) -> None:
-        regions = ("eu", "us", "ap")
-        places = {number: regions[(number - 1) % 3] for number in range(1, 10)}
-        MembershipCluster.__init__(self, 9, regions=regions, places=places)
-        self.world.run(3_000)
+    def __init__(self, *properties: str, nodes_per_region: int = 3) -> None:
+        regions, size = ("eu", "us", "ap"), 3 * nodes_per_region
+        places = {number: regions[(number - 1) % 3] for number in range(1, size + 1)}
+        super().__init__(size=size, anti_entropy=False, regions=regions, places=places)
         if properties:
             self.call(1, "KV.BUCKET b " + " ".join(properties) + "; wait 3000; PING")
 
@@ -169,7 +173,7 @@ def flat(reply: Any) -> list[Any]:
     return [part for one in reply for part in flat(one)] if isinstance(reply, list) else [reply] * (reply is not None)
 
 
-def reply_of(cluster: TaggedCluster, client: Session) -> Any:
+def reply_of(cluster: RedisCluster, client: Session) -> Any:
     for _ in range(1_000):
         if replies := client.replies():
             return replies[0]
@@ -177,7 +181,7 @@ def reply_of(cluster: TaggedCluster, client: Session) -> Any:
     raise AssertionError("no reply")
 
 
-def drop(cluster: TaggedCluster, is_dropped: Callable[[int, int, Any], object]) -> Callable[[], None]:
+def drop(cluster: RedisCluster, is_dropped: Callable[[int, int, Any], object]) -> Callable[[], None]:
     """Start the fault, and return a function that ends it."""
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if is_dropped(*sent) else transmit(*sent)

@@ -7,24 +7,23 @@ from typing import Any
 
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.net.messages import PeerMessage
 from quorate.replica.registers.messages import Accept, Prepare
 from quorate.values.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.small_cluster import Rule, SmallCluster, messages_to
 
 
-class LossyCluster(SmallCluster):
-    """Loses a leader's messages on their way to the `deaf` nodes."""
+def register_cluster(size: int, **more: Any) -> SmallCluster:
+    """A cluster whose buckets have `conflicts=none` and a replica on every node."""
+    quorum = size // 2 + 1
+    return SmallCluster(
+        size, defaults=BucketProperties(n=size, r=quorum, w=quorum, conflicts="none", strict=True, **more)
+    )
 
-    def __init__(self, size: int, **more: Any) -> None:
-        self.deaf: set[int] = set()
-        properties = BucketProperties(n=size, r=size // 2 + 1, w=size // 2 + 1, conflicts="none", strict=True, **more)
-        super().__init__(size, defaults=properties)
 
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if not (isinstance(message, Prepare | Accept) and target in self.deaf):
-            super().transmit(sender, target, message)
+def proposals_to(*nodes: int) -> Rule:
+    """Select a leader's messages to these nodes."""
+    return messages_to(nodes, Prepare | Accept)
 
 
 def put(cluster: SmallCluster, node: int, value: bytes = b"", **more: Any) -> Any:

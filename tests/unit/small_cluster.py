@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cache
 from itertools import combinations
 from typing import Any
@@ -44,6 +44,26 @@ RECONNECT_MS = 500
 ONE_WAY_MS = {"eu-us": 40.0, "ap-us": 75.0, "ap-eu": 150.0}
 """Between members in different `SmallCluster.places`."""
 SECRET = ClusterSecret("the secret of a small cluster", "5c" * 32)
+
+
+Envelope = tuple[int, int, PeerMessage]
+"""(sender, target, message)"""
+Rule = Callable[[int, int, PeerMessage], Any]
+"""A function of (sender, target, message) that selects messages, or gives their delay."""
+
+
+def no_messages(sender: int, target: int, message: PeerMessage) -> bool:
+    return False
+
+
+def messages_to(targets: Container[int], kinds: Any = object) -> Rule:
+    """Select the messages of these types that go to these nodes."""
+    return lambda sender, target, message: target in targets and isinstance(message, kinds)
+
+
+def messages_of(kinds: Any) -> Rule:
+    """Select all messages of these types."""
+    return lambda sender, target, message: isinstance(message, kinds)
 
 
 class Wire:
@@ -96,7 +116,10 @@ class Wire:
 
 
 class SmallCluster:
-    """`nodes[number]`, numbers from 1."""
+    """`nodes[number]`, numbers from 1. To disturb messages, set `drops`, `holds`, `postpones` or `link_ms`."""
+
+    reply_limit_ms = 2_000
+    """How long `call` waits for a reply."""
 
     def __init__(
         self,
@@ -108,6 +131,8 @@ class SmallCluster:
         regions: Sequence[str] = ("",),
         places: Mapping[int, str] | None = None,
         level: int = FEATURE_LEVEL_MAX,
+        drops: Rule = no_messages,
+        postpones: Rule = no_messages,
     ) -> None:
         """`anti_entropy` false: nodes compare with each other only when a test makes them, or a plan does. `regions`:
         those of the members, in turn. `places`: where members are, if they are not all in one place (`ONE_WAY_MS`)."""
@@ -139,12 +164,24 @@ class SmallCluster:
         """(member, peer, "sent" or "received") → messages since the member's process began."""
         self.waiting_bytes: dict[tuple[int, int], int] = {}
         """(member, peer) → what waits there to leave."""
-        self.delay_ms: dict[int, float] = {}
-        """Members all of whose messages, both ways, take so long instead of a millisecond."""
+        self._set_link_rules(drops, postpones)
         self.places = dict(places or {})
         self.options = options or NodeOptions()
         self.anti_entropy = anti_entropy
         self._found(size)
+
+    def _set_link_rules(self, drops: Rule, postpones: Rule) -> None:
+        self.delay_ms: dict[int, float] = {}
+        """Members all of whose messages, both ways, take so long instead of a millisecond."""
+        self.link_ms: dict[tuple[int, int], float] = {}
+        """(sender, target) → the latency of that direction, in place of the usual one."""
+        self.drops = drops
+        """Selects the messages that are lost."""
+        self.holds: Rule = no_messages
+        """Selects the messages that wait in `held_back` until `release_held`."""
+        self.held_back: list[Envelope] = []
+        self.postpones = postpones
+        """Gives the milliseconds that a message waits before it enters its link."""
 
     def _found(self, size: int) -> None:
         """Boot all, and connect them."""
@@ -310,6 +347,24 @@ class SmallCluster:
         return self.ports[other].alive
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
+        if self.drops(sender, target, message):
+            return
+        if self.holds(sender, target, message):
+            self.held_back.append((sender, target, message))
+        elif wait_ms := self.postpones(sender, target, message):
+            self.world.at(wait_ms, lambda: self.send_on_link(sender, target, message))
+        else:
+            self.send_on_link(sender, target, message)
+
+    def release_held(self, chosen: Rule = lambda *envelope: True) -> None:
+        """Stop holding messages back, and send the `chosen` ones. The others stay in `held_back`."""
+        self.holds = no_messages
+        released = [envelope for envelope in self.held_back if chosen(*envelope)]
+        self.held_back = [envelope for envelope in self.held_back if not chosen(*envelope)]
+        for envelope in released:
+            self.transmit(*envelope)
+
+    def send_on_link(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append((sender, target, message))
         self.frames[sender, target, "sent"] += 1
         raw = _wire.encode(message)
@@ -325,6 +380,8 @@ class SmallCluster:
 
     def one_way_ms(self, sender: int, target: int) -> float:
         """Return how long a message takes between two healthy members."""
+        if (sender, target) in self.link_ms:
+            return self.link_ms[sender, target]
         here, there = self.places.get(sender, ""), self.places.get(target, "")
         return 1 if here == there else ONE_WAY_MS[f"{here}-{there}" if here < there else f"{there}-{here}"]
 
@@ -398,7 +455,7 @@ class SmallCluster:
         """Run virtual time until the reply arrives, which must happen exactly once."""
         replies: list[Any] = []
         start(replies.append)
-        for _ in range(2_000):
+        for _ in range(self.reply_limit_ms):
             if replies:
                 break
             self.world.run(1)

@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 from quorate.dynamo.quorum.messages import Write
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.values.crdt.messages import PartialWrite
-from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, on_key, send
+from tests.unit.redis_cluster import AP, EU, US, RedisCluster, Regions, on_key, send
 from tests.unit.resp_session import Session
 
 TAKES = [
@@ -23,7 +23,7 @@ TAKES = [
 ]
 
 
-def left_in_doubt(cluster: TaggedCluster, take: str) -> Session:
+def left_in_doubt(cluster: RedisCluster, take: str) -> Session:
     """Only `first` has stored the removal, and it reaches nobody until the cluster heals."""
     transmit = cluster.transmit
 
@@ -40,7 +40,7 @@ def left_in_doubt(cluster: TaggedCluster, take: str) -> Session:
     return client
 
 
-def begin_fault(cluster: TaggedCluster, rng: random.Random, node: int, idle: list[int]) -> Callable[[], object]:
+def begin_fault(cluster: RedisCluster, rng: random.Random, node: int, idle: list[int]) -> Callable[[], object]:
     """Start a fault, and return a function that ends it. Only `idle` nodes die, because they have no clients."""
     other = rng.choice(sorted(set(cluster.nodes) - {node}))
     match rng.choice(["mute", "slow", "cut", "part", "region", "kill"]):
@@ -63,7 +63,7 @@ def begin_fault(cluster: TaggedCluster, rng: random.Random, node: int, idle: lis
     return cluster.heal
 
 
-def work_through_faults(cluster: TaggedCluster, seed: int, take: str) -> list[Any]:
+def work_through_faults(cluster: RedisCluster, seed: int, take: str) -> list[Any]:
     """Workers take until the faults end. Returns their replies."""
     rng = random.Random(seed)
     idle = rng.sample(cluster.preference_list(b"{k}")[0], rng.choice((0, 1, 1, 2)))
@@ -95,7 +95,7 @@ def taken_in(reply: Any) -> list[bytes]:
     return [unquote_to_bytes(one) for one in taken.split(",")] if found and str(reply).startswith("UNKNOWN") else []
 
 
-def faults_of(cluster: TaggedCluster, origin: int) -> dict[str, tuple[Callable[[], object], Callable[[], object]]]:
+def faults_of(cluster: RedisCluster, origin: int) -> dict[str, tuple[Callable[[], object], Callable[[], object]]]:
     """Return the start and end of each fault. No fault stops the client's node."""
     first, others = cluster.first, set(cluster.nodes) - {origin, cluster.first}
     faults = {"replicas stall": (lambda: cluster.muted.update(others), cluster.muted.clear)}
@@ -106,7 +106,7 @@ def faults_of(cluster: TaggedCluster, origin: int) -> dict[str, tuple[Callable[[
     return faults
 
 
-def change_after_each_prepare(cluster: TaggedCluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
+def change_after_each_prepare(cluster: RedisCluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
     """The value is the number of changes so far. Returns the notices."""
     cluster.call(cluster.first, on_key("SET @ 0"))
     transmit, notices = cluster.transmit, []

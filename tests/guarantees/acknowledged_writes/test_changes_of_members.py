@@ -21,12 +21,12 @@ from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import read_and_delete
-from tests.guarantees.support.links import HoldingCluster
+from tests.guarantees.support.links import strict_cluster
 from tests.guarantees.support.traffic import SlowNetwork, Traffic
 from tests.planted_bugs import caught
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.membership_cluster import KEYS, MembershipCluster
-from tests.unit.small_cluster import DictEngine, Ports
+from tests.unit.small_cluster import DictEngine, Ports, messages_of, messages_to, no_messages
 
 # --- A write that was sent under an older ring is on a quorum of the new replicas. Compare scylladb#5252, #2308.
 
@@ -37,7 +37,7 @@ STAGES = {BEFORE: None, READ_OLD: Stage.READ_OLD, READ_NEW: Stage.READ_NEW, AFTE
 W = 2
 
 
-def values_at(cluster: HoldingCluster, number: int) -> dict[bytes, list[bytes]]:
+def values_at(cluster: MembershipCluster, number: int) -> dict[bytes, list[bytes]]:
     """Return the values that the member's own store holds for each key."""
     cluster.nodes[number].storage.commits.flush()
     found = {}
@@ -48,7 +48,7 @@ def values_at(cluster: HoldingCluster, number: int) -> dict[bytes, list[bytes]]:
     return found
 
 
-def copies(cluster: HoldingCluster, key: bytes) -> int:
+def copies(cluster: MembershipCluster, key: bytes) -> int:
     """Count the key's replicas after the plan that hold the new value."""
     view = cluster.nodes[1].view
     assert view.ring.transition is None
@@ -59,7 +59,7 @@ def copies(cluster: HoldingCluster, key: bytes) -> int:
 class Puts:
     """A put of every key, each begun at one of its replicas, whose writes to the others are held."""
 
-    def __init__(self, cluster: HoldingCluster, turn: int) -> None:
+    def __init__(self, cluster: MembershipCluster, turn: int) -> None:
         self.answers: dict[bytes, Any] = {}
         view = cluster.nodes[1].view
         for key in KEYS:
@@ -67,8 +67,12 @@ class Puts:
             request = PutRequest(b"b", key, b"new-" + key, w=W, timeout_ms=60_000)
             node = cluster.nodes[replicas[turn % len(replicas)]]
             node.put(request, lambda answer, key=key: self.answers.update({key: answer}))
-        cluster.hold((Write, WriteBatch), 3)
-        writes = sum(len(message.writes) if isinstance(message, WriteBatch) else 1 for _, _, message in cluster.held)
+        cluster.holds = messages_of(Write | WriteBatch)
+        cluster.world.run(3)
+        cluster.holds = no_messages
+        writes = sum(
+            len(message.writes) if isinstance(message, WriteBatch) else 1 for _, _, message in cluster.held_back
+        )
         assert self.answers == {} and writes >= 2 * len(KEYS)
 
     def acknowledged(self) -> list[bytes]:
@@ -91,7 +95,7 @@ class Puts:
 def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
     begun: str, arriving: str, turn: int
 ) -> None:
-    cluster = HoldingCluster(5)
+    cluster = strict_cluster(5)
     cluster.in_haste = False
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
@@ -109,12 +113,12 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
             puts = Puts(cluster, turn)
         if stage == arriving:
             assert puts is not None and puts.acknowledged() == []
-            cluster.release(lambda envelope: envelope[1] == LEAVER)
+            cluster.release_held(messages_to({LEAVER}))
             cluster.world.run(30)
             early = puts.acknowledged()
             if stage == AFTER:
                 assert [key for key in early if copies(cluster, key) < W] == [], "when it was acknowledged"
-            cluster.release()
+            cluster.release_held()
     assert puts is not None
     cluster.run_until(lambda: len(puts.answers) == len(KEYS), "all are answered")
     cluster.until_steady()

@@ -15,10 +15,10 @@ from quorate.values.versions.algebra import live_siblings
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
-from tests.guarantees.support.links import DELAY_MS, EU, US, Regions
+from tests.guarantees.support.links import DELAY_MS, EU, US, between_regions, two_regions
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race
+from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
 
 # --- The other side may recreate the key many times before the extension arrives.
 
@@ -41,7 +41,7 @@ CASES: list[tuple[str, str, str, Any]] = [
 @pytest.mark.extended
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
 def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_region(properties: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b {properties}; wait 2000")
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
@@ -60,7 +60,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 @always_writable
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
 def test_emptying_a_recreated_key_keeps_the_retained_expired_string(conflicts: str, change: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     apart(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
     found = [cluster.call(cluster.second, on_numbered_key(number, "GET @")) for number in range(len(writes))]
@@ -69,11 +69,11 @@ def test_emptying_a_recreated_key_keeps_the_retained_expired_string(conflicts: s
 
 @pytest.mark.slow
 def test_a_late_ttl_extension_survives_many_short_lived_rewrites_of_the_key() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, "INCRBY b:k 500; wait 1000; PEXPIRE b:k 1000; wait 970")
-    cluster.between_regions_ms = 2_500
+    cluster.postpones = between_regions(2_500)
     assert cluster.call(EU, "PERSIST b:k; wait 30") == 1
-    cluster.between_regions_ms = DELAY_MS
+    cluster.postpones = between_regions(DELAY_MS)
     assert cluster.call(US, "EXISTS b:k") == 0
     cluster.call(US, "INCR b:k; PEXPIRE b:k 5; wait 8; " * 90 + "INCR b:k; wait 8000")
     assert [cluster.call(node, "GET b:k") for node in (EU, US)] == [b"591"] * 2
@@ -101,7 +101,7 @@ def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
         f"{others(number)}; PEXPIRE @ 5; wait {20_000 // (1 + 200 // count)}" for number in range(1, 4 + 200 // count)
     ]
     lines = [f"{others(0)}; PEXPIRE @ 5; wait 10; {replacement}; PEXPIRE @ 5; wait 10", *later, others(99)]
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", "; ".join(lines))], wait_ms=2_500)
     assert cluster.call(cluster.first, on_numbered_key(0, read)) == value
 
@@ -109,7 +109,7 @@ def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
 @pytest.mark.every_case
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_node_expects_late_writes_after_a_partition_in_which_it_wrote_nothing(restarts: bool) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     cluster.part(cluster.first, cluster.fallback)
     peers = cluster.nodes[cluster.first].peers
@@ -129,7 +129,7 @@ def test_a_moved_set_member_does_not_return_when_a_ttl_is_extended() -> None:
         ("HSET @ a 1 z 1", "HSET @ a 2; RENAME @ @x", "HGETALL @"): [b"z", b"1"],
         ("ZADD @ 1 a 1 z", "ZADD @ 2 a; ZINCRBY @ 1 a; RENAME @ @x", "ZRANGE @ 0 -1"): [b"z"],
     }
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", lines) for creation, lines, _ in expected], 2_500)
     assert {
         case: cluster.call(cluster.first, on_numbered_key(at, case[2])) for at, case in enumerate(expected)
@@ -141,7 +141,7 @@ def generations(begin: int, end: int, members: int) -> str:
     return "; ".join([f"{line}; PEXPIRE @ 5; wait 700" for line in lines])
 
 
-def interrupt(cluster: TaggedCluster) -> None:
+def interrupt(cluster: RedisCluster) -> None:
     cluster.part(cluster.fallback)
     cluster.heal()
     cluster.world.run(300)
@@ -150,7 +150,7 @@ def interrupt(cluster: TaggedCluster) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("members", [25, 200])
 def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     interrupt(cluster)
     creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
     apart(cluster, [(creation, "PERSIST @", generations(9, 30, members))], 2_500)
@@ -159,7 +159,7 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
 
 @pytest.mark.slow
 def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for number in range(2 * ALL_BOUNDARIES_MAX):
         cluster.call(cluster.first, on_numbered_key(0, generations(number, number + 1, 25)))
         cluster.call(cluster.first, on_numbered_key(1, "APPEND @ a; PEXPIRE @ 5"))
@@ -172,7 +172,7 @@ def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
 def test_renaming_a_recreated_key_keeps_the_retained_large_collection(members: str) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     apart(cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500)
     moved = {"z", *members.split()}
     found = [cluster.call(cluster.first, on_numbered_key(0, read)) for read in ("SCARD @", "SCARD @x")]
@@ -190,14 +190,14 @@ EDITS = {
 }
 
 
-def strings_at(cluster: Regions, node: int, number: int) -> list[bytes]:
+def strings_at(cluster: RedisCluster, node: int, number: int) -> list[bytes]:
     return [row[0] for row in cluster.call(node, on_numbered_key(number, "KV.GET @"))[1]]
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["PERSIST @", "EXPIRE @ 100", "EXISTS @"])
 def test_an_edit_keeps_an_expired_string_only_if_its_ttl_was_extended(change: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     for number, (edits, edited) in enumerate(EDITS.items()):
         assert cluster.call(EU, on_numbered_key(number, f"SET @ a; wait 1000; PEXPIRE @ 1000; wait 970; {change}")) == 1
         assert cluster.call(US, on_numbered_key(number, "wait 30; EXISTS @")) == 0
@@ -215,7 +215,7 @@ def records(cluster: MembershipCluster) -> list[Record]:
 
 @pytest.mark.slow
 def test_a_key_that_keeps_expiring_stays_small() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(
         US,
         on_numbered_key(
@@ -230,13 +230,13 @@ def test_a_key_that_keeps_expiring_stays_small() -> None:
 
 
 def test_a_single_healthy_region_keeps_no_expired_values() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
     assert {len(record.siblings) for record in records(cluster)} == {1}
 
 
 def test_a_slower_clock_does_not_revive_a_retained_expired_string() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(US, on_numbered_key(0, "SET @ a PX 1000; wait 1010; APPEND @ b"))
     (record, *_) = [one for one in records(cluster) if len(one.siblings) == 2]
     expiry_ms = max(one.expiry_ms for one in record.siblings)
@@ -255,7 +255,7 @@ def is_refused(reply):
 
 def prolonged_at_a_cut_off_replica(creation):
     """After an earlier loss of contact, so that the key is not simply older than all losses."""
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     interrupt(cluster)
     cluster.call(cluster.first, on_numbered_key(0, f"{creation}; EXPIRE @ 2"))
     cluster.part(cluster.first, cluster.fallback)
@@ -320,14 +320,14 @@ def test_a_full_counter_refuses_writes_until_it_is_replaced(monkeypatch):
 @pytest.mark.extended
 @pytest.mark.parametrize("write", [*WRITES, "KV.PUT @ 1 CTX ?; INCR @"])
 def test_a_delayed_ttl_extension_finds_its_string_among_many_expired_ones(write):
-    cluster = Regions()
+    cluster = two_regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
     cluster.world.run(910)
     call_with_contexts(cluster, EU, 0, f"{write.replace(' x', ' 7').replace(' 1', ' 7')}; PEXPIRE @ 500")
     cluster.world.run(400)
-    cluster.between_regions_ms = 2_500
+    cluster.postpones = between_regions(2_500)
     assert cluster.call(US, on_numbered_key(0, "PERSIST @; wait 110")) == 1
-    cluster.between_regions_ms = 150
+    cluster.postpones = between_regions(150)
     replies = []
     for _ in range(EXPIRED_STRINGS_MAX + 2):
         replies.append(call_with_contexts(cluster, EU, 0, write.split("; ")[0]))
@@ -341,7 +341,7 @@ def test_a_delayed_ttl_extension_finds_its_string_among_many_expired_ones(write)
 
 @pytest.mark.slow
 def test_a_large_value_is_refused_until_expired_values_can_be_dropped():
-    cluster = Regions()
+    cluster = two_regions()
     put = f"KV.PUT @ {'x' * 7_500_000} CTX ?"
     for _ in range(2):
         assert call_with_contexts(cluster, EU, 0, f"{put}; PEXPIRE @ 5") == 1
@@ -362,7 +362,7 @@ def test_a_patch_does_not_keep_what_the_same_write_has_deleted(replacement):
 
 @pytest.mark.slow
 def test_a_refused_command_does_not_fail_the_others_in_its_batch():
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, on_numbered_key(0, "APPEND @ x; PEXPIRE @ 5; wait 8; " * (EXPIRED_STRINGS_MAX + 1) + "GET @"))
     replies = race(
         cluster, *[(0, EU, on_numbered_key(0, line)) for line in ["APPEND @ x"] * 2 + ["DEL @", "APPEND @ z"]]
@@ -372,7 +372,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
 
 @pytest.mark.parametrize("write", WRITES)
 def test_a_replica_that_was_down_can_extend_the_ttl_of_a_value_on_a_fallback(write):
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))
     cluster.part(cluster.first, cluster.fallback)
@@ -385,7 +385,7 @@ def test_a_replica_that_was_down_can_extend_the_ttl_of_a_value_on_a_fallback(wri
 
 @pytest.mark.slow
 def test_a_rolling_restart_causes_no_refused_writes_to_expiring_keys():
-    cluster = Regions()
+    cluster = two_regions()
     for node in (2, 3, 4, 5):
         cluster.kill(node)
         cluster.world.run(1_000)

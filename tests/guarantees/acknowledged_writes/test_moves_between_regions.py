@@ -10,7 +10,6 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.common.requests.get import result_of
 from quorate.values.registers.registers import register_of_peer
-from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import AP, EU, US, Regions, is_refused, send
 
 MOVES = {
@@ -29,10 +28,7 @@ class LossyRegions(Regions):
     lost_kind: type = FarWrite
 
     def __init__(self, source: str = "", target: str = "", size: int = 3) -> None:
-        regions = ("eu", "us", "ap")
-        places = {number: regions[(number - 1) % 3] for number in range(1, 3 * size + 1)}
-        MembershipCluster.__init__(self, 3 * size, regions=regions, places=places)
-        self.world.run(3_000)
+        super().__init__(nodes_per_region=size)
         for bucket, properties in (("b", source), ("c", target)):
             if properties:
                 assert not isinstance(self.call(1, f"KV.BUCKET {bucket} {properties}"), Exception)
@@ -51,7 +47,7 @@ class LossyRegions(Regions):
         self.call(EU[0], f"{creation}; wait 2000; PING")
         return move
 
-    def holds(self, region: tuple[int, ...], bucket: bytes, name: bytes) -> bool:
+    def has_value(self, region: tuple[int, ...], bucket: bytes, name: bytes) -> bool:
         """True if most of the region's nodes store a value of the key."""
         found = []
         for node in [self.nodes[number] for number in region if number in self.nodes]:
@@ -61,7 +57,7 @@ class LossyRegions(Regions):
         return 2 * sum(found) > len(found)
 
     def with_copy(self) -> list[tuple[int, ...]]:
-        return [region for region in (EU, US, AP) if self.holds(region, b"c", b"to")]
+        return [region for region in (EU, US, AP) if self.has_value(region, b"c", b"to")]
 
 
 def keys_after_losing(cluster: LossyRegions, lost: tuple[int, ...], survivor: int) -> list[str]:

@@ -14,11 +14,11 @@ from quorate.dynamo.versions.record import Record
 from quorate_testing.sim.observers.record_invariants import check
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
-from tests.guarantees.support.links import EU, US, Regions
+from tests.guarantees.support.links import EU, US, between_regions, two_regions
 from tests.planted_bugs import caught
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect, deleted, gone
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.redis_cluster import RedisCluster, TaggedCluster, on_numbered_key, race
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- A pop, a drain or a write with a context leaves an expired value that another region has extended.
@@ -42,7 +42,7 @@ CASES: list[tuple[str, str, str, Any]] = [
 ]
 
 
-def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST @") -> None:
+def prolong(cluster: RedisCluster, number: int, creation: str, change: str = "PERSIST @") -> None:
     lines = on_numbered_key(number, f"{creation}; PEXPIRE @ 2000; wait 1950")
     cluster.call(EU, lines.replace("RETRIED", f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:1001"))
     assert cluster.call(US, on_numbered_key(number, f"{change}")) == 1
@@ -52,7 +52,7 @@ def prolong(cluster: Regions, number: int, creation: str, change: str = "PERSIST
 @pytest.mark.extended
 @always_writable
 def test_an_expiry_keeps_values_that_no_client_has_seen(conflicts: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
@@ -64,7 +64,7 @@ def test_an_expiry_keeps_values_that_no_client_has_seen(conflicts: str) -> None:
 
 @pytest.mark.slow
 def test_without_a_ttl_extension_no_expired_value_returns() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
         prolong(cluster, number, creation, "EXISTS @")
@@ -86,7 +86,7 @@ def test_without_a_ttl_extension_no_expired_value_returns() -> None:
 def test_a_write_with_a_context_keeps_an_expired_string_that_it_did_not_read(
     creation: str, writes: str, values: list[bytes]
 ) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     prolong(cluster, 0, creation)
     call_with_contexts(cluster, EU, 0, writes)
     assert [row[0] for row in cluster.call(US, on_numbered_key(0, "wait 1000; KV.GET @"))[1]] == values
@@ -94,7 +94,7 @@ def test_a_write_with_a_context_keeps_an_expired_string_that_it_did_not_read(
 
 @pytest.mark.extended
 def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_partition() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @ milk EX 2"))
     cluster.part(cluster.first, cluster.fallback)
     cluster.call(cluster.first, on_numbered_key(0, "PERSIST @; wait 2500"))
@@ -113,7 +113,7 @@ def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_p
 def test_a_context_does_not_remove_the_expired_members_of_a_large_collection(
     conflicts: str, change: str, old: int
 ) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     for number, (before, after) in enumerate([("PING", "PING"), ("SADD @ b", "PING"), ("SADD @ b", "SADD @ c")]):
         prolong(cluster, number, f"SADD @ {MEMBERS}", change)
@@ -124,7 +124,7 @@ def test_a_context_does_not_remove_the_expired_members_of_a_large_collection(
 
 @pytest.mark.extended
 def test_a_context_does_not_remove_the_expired_counters_of_a_large_collection() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(US, on_numbered_key(0, "ZINCRBY @ 100 a; wait 500"))
     prolong(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
     assert not isinstance(call_with_contexts(cluster, EU, 0, "ZINCRBY @ 1 a; KV.DEL @ CTX ?"), Exception)
@@ -135,7 +135,7 @@ def test_a_context_does_not_remove_the_expired_counters_of_a_large_collection() 
 
 
 def test_a_copy_does_not_remove_a_string_that_had_expired() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, on_numbered_key(0, "SET @x tea"))
     prolong(cluster, 0, "SET @ milk")
     assert cluster.call(EU, on_numbered_key(0, "COPY @x @")) == 1
@@ -144,7 +144,7 @@ def test_a_copy_does_not_remove_a_string_that_had_expired() -> None:
 
 @pytest.mark.parametrize("drain", ["GETDEL @", "GETSET @ 0"])
 def test_batched_resets_and_increments_add_up_beside_an_expired_counter(drain: str) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 100; PEXPIRE @ 5; wait 10; INCR @"))
     lines = ["INCRBY @ 2", "INCRBY @ 4", drain, "INCRBY @ 8", drain, "INCRBY @ 16"]
     replies = race(cluster, *[(0, cluster.first, on_numbered_key(0, line)) for line in lines])
@@ -160,7 +160,7 @@ def any_record_of(cluster: Any, number: int) -> Record:
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["EXISTS @", "PERSIST @"])
 def test_the_context_of_a_reply_keeps_expired_elements_expired(change: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the element.
         value = call_with_contexts(cluster, node, number, "KV.DEL @ CTX ?; KV.PUT @ 4 CTX !; GET @")
@@ -171,7 +171,7 @@ def test_the_context_of_a_reply_keeps_expired_elements_expired(change: str) -> N
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
 def test_a_retained_string_stays_after_its_actor_writes_elements(more: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
         assert cluster.call(US, on_numbered_key(number, "PERSIST @; wait 60")) == 1
@@ -186,7 +186,7 @@ def test_a_retained_string_stays_after_its_actor_writes_elements(more: str) -> N
 @pytest.mark.slow
 @pytest.mark.parametrize("creation", ["SET @ 50", "SET @ 50; INCR @"])
 def test_a_key_that_keeps_expiring_stays_writable_and_small(creation: str) -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.call(EU, on_numbered_key(0, f"{creation}; PEXPIRE @ 500; wait 510"))
     for _ in range(SIBLINGS_MAX + 10):
         assert call_with_contexts(cluster, EU, 0, "KV.PUT @ 1 CTX ?; PEXPIRE @ 5") == 1
@@ -208,7 +208,7 @@ def test_a_context_is_accepted_after_its_version_was_collected() -> None:
 @pytest.mark.slow
 @always_writable
 def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "HSET @ milk 1; EXPIRE @ 2"))
     cluster.part(cluster.first, cluster.fallback)
     cluster.call(cluster.first, on_numbered_key(0, "PERSIST @; wait 2500"))
@@ -222,7 +222,7 @@ def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str)
 
 
 def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     prolong(cluster, 0, "INCRBY @ 100", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "INCR @; KV.GET @"))[0].decode()
     assert cluster.call(US, on_numbered_key(0, f"KV.PUT @ 5 CTX {context}; wait 1000; GET @")) == b"5"
@@ -230,7 +230,7 @@ def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
 
 @pytest.mark.extended
 def test_a_replaced_ttl_does_not_apply_to_retained_elements() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
     assert cluster.call(EU, on_numbered_key(0, f"EXPIRE @ 900; KV.PUT @ v CTX {context} TTL 100; TTL @")) == 100
@@ -241,7 +241,7 @@ def test_a_replaced_ttl_does_not_apply_to_retained_elements() -> None:
 )
 @pytest.mark.parametrize("addition", ["SADD @ old", "INCR @", f"SADD @ {MEMBERS}"], ids=["set", "counter", "large"])
 def test_retained_values_keep_the_ttl_that_expired_them(addition: str, write: str) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, addition))
     cluster.part(cluster.first, cluster.fallback)
     cluster.call(cluster.second, on_numbered_key(0, "EXPIRE @ 2"))
@@ -261,7 +261,7 @@ LATER = "wait 3500"
 
 
 def across_a_partition(
-    cluster: TaggedCluster, creation: str, minority: str, majority: str, key: int = 0
+    cluster: RedisCluster, creation: str, minority: str, majority: str, key: int = 0
 ) -> bytes | None:
     """The value after both sides have met again."""
     cluster.call(cluster.first, on_numbered_key(key, creation))
@@ -296,7 +296,7 @@ DRAINS = [
 @always_writable
 @pytest.mark.parametrize("creation", CREATIONS)
 def test_reading_and_resetting_a_counter_keeps_the_other_sides_increments(conflicts: str, creation: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (writes, total, ttl_s) in enumerate(DRAINS):
         assert across_a_partition(cluster, creation, "INCRBY @ 7", writes, key) == b"%d" % total, writes
         assert ttl_s - 15 <= cluster.call(cluster.first, on_numbered_key(key, "TTL @")) <= ttl_s, writes
@@ -308,7 +308,7 @@ def test_reading_and_resetting_a_counter_keeps_the_other_sides_increments(confli
 def test_increments_count_after_their_side_of_the_partition_has_recreated_the_key(
     conflicts: str, creation: str, drain: str
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation.replace(" 3", " 6")))
     cluster.part(cluster.first, cluster.fallback)
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 16; wait 100"))
@@ -322,7 +322,7 @@ def test_increments_count_after_their_side_of_the_partition_has_recreated_the_ke
 @pytest.mark.parametrize("seed", range(4))
 def test_ttl_changes_may_race_with_counter_resets(seed: int) -> None:
     """One that has found a counter writes the element `LATEST` again."""
-    cluster, rng = TaggedCluster(), Random(seed)
+    cluster, rng = tagged_cluster(), Random(seed)
     majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 50; EXPIRE @ 6"))
     cluster.part(cluster.first, cluster.fallback)
@@ -344,7 +344,7 @@ def test_ttl_changes_may_race_with_counter_resets(seed: int) -> None:
     ],
 )
 def test_a_number_that_loses_to_a_later_write_does_not_pass_on_its_ttl(creation: str, drain: str, later: str) -> None:
-    cluster = TaggedCluster("conflicts=lww ttl=10")
+    cluster = tagged_cluster("conflicts=lww ttl=10")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     cluster.part(cluster.first, cluster.fallback)
     assert not isinstance(cluster.call(cluster.second, on_numbered_key(0, drain)), Exception)
@@ -356,7 +356,7 @@ def test_a_number_that_loses_to_a_later_write_does_not_pass_on_its_ttl(creation:
 @pytest.mark.parametrize("renewal", ["INCR @", "GETSET @ 0"])
 def test_writes_renew_the_ttl_of_the_bucket_for_concurrent_increments(renewal: str) -> None:
     writes = f"wait 6000; {renewal}; wait 6000; GETSET @ 0"
-    assert across_a_partition(TaggedCluster("ttl=10"), "INCRBY @ 50", "INCRBY @ 7", writes) == b"7"
+    assert across_a_partition(tagged_cluster("ttl=10"), "INCRBY @ 50", "INCRBY @ 7", writes) == b"7"
 
 
 @pytest.mark.slow
@@ -375,15 +375,15 @@ def test_a_counter_reset_counts_no_expired_increments() -> None:
         (CREATIONS[1], "INCRBY @ 7", f"{drain}; INCR @; PEXPIRE @ 100"): None,
         (CREATIONS[1], "INCRBY @ 7", f"{drain}; SET @ 1 PX 100 GET"): None,
     }
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     assert {case: across_a_partition(cluster, *case, key) for key, case in enumerate(expected)} == expected
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("creation", CREATIONS)
 def test_a_counter_reset_keeps_the_increments_of_a_healthy_region(creation: str) -> None:
-    cluster = Regions()
-    cluster.between_regions_ms = 400
+    cluster = two_regions()
+    cluster.postpones = between_regions(400)
     cluster.call(EU, on_numbered_key(0, f"{creation}; wait 2900"))
     assert cluster.call(US, on_numbered_key(0, "INCRBY @ 7")) == 57
     assert cluster.call(EU, on_numbered_key(0, "PERSIST @; wait 150; GETSET @ 0")) == b"50"
@@ -407,7 +407,7 @@ def test_a_counter_reset_that_hides_increments_is_caught() -> None:
     ],
 )
 def test_only_a_reset_counter_with_a_ttl_keeps_elements(writes: str, has_elements: bool) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"{writes}; wait 100; PING"))
     record = record_at(cluster, cluster.second, b"{k}0")
     assert bool(record.elements) == has_elements

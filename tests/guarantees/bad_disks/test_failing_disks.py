@@ -24,7 +24,6 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin
 from quorate.metadata.current_ring import LEDGER_KEY
-from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
 from quorate.replica.storage import NodeStorage
 from quorate.server.directory import json_files
@@ -32,8 +31,8 @@ from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import configure
 from tests.settled import eventually
 from tests.unit.collecting import OPTIONS
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
-from tests.unit.small_cluster import DictEngine, SmallCluster
+from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
+from tests.unit.small_cluster import DictEngine, SmallCluster, messages_to
 
 # --- A failed write or sync makes the node read-only until it restarts. Compare riak_kv PR1717.
 
@@ -100,18 +99,13 @@ def test_a_restart_on_a_good_disk_lifts_the_fence() -> None:
     assert report_of(cluster, 1, asked=2)["state"] == "up"
 
 
-class FirstMissesWrites(TaggedCluster):
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if not isinstance(message, Write | WriteBatch) or target != self.first:
-            super().transmit(sender, target, message)
-
-
 @pytest.mark.sources
 def test_a_read_is_answered_although_its_repair_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise StorageError("EIO")
 
-    cluster = FirstMissesWrites("r=3")
+    cluster = tagged_cluster("r=3")
+    cluster.drops = messages_to({cluster.first}, Write | WriteBatch)
     cluster.put(cluster.second, b"{k}0", b"new")
     monkeypatch.setattr(NodeStorage, "merge", fail)
     assert cluster.call(cluster.first, on_numbered_key(0, "GET @")) == b"new"

@@ -20,7 +20,6 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, decod
 from quorate.interface.backups.merged_records import merged_records
 from quorate.interface.merged_backups import Source
 from quorate.interface.store import Admin, ExpiryRequest, RestoredRecord
-from quorate.net.messages import PeerMessage
 from quorate.replica.tombstones.messages import HoldsReply
 from quorate.server.backups.parts import Backup, Part
 from quorate.storage.element_types import Element
@@ -37,13 +36,14 @@ from tests.planted_bugs import caught
 from tests.unit.compat.old_cluster import migrate, undecided_at
 from tests.unit.conversion_cluster import ConversionCluster, add, started
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
+from tests.unit.small_cluster import messages_to, no_messages
 
 # --- Increments and members that have expired with a concurrent string stay expired when that string is dropped.
 
 
-def merged(one_side: str, other_side: str) -> TaggedCluster:
-    cluster = TaggedCluster()
+def merged(one_side: str, other_side: str) -> RedisCluster:
+    cluster = tagged_cluster()
     cluster.part(cluster.first, cluster.fallback)
     assert not isinstance(cluster.call(cluster.second, on_numbered_key(0, one_side)), Exception)
     assert not isinstance(cluster.call(cluster.first, on_numbered_key(0, other_side)), Exception)
@@ -71,7 +71,7 @@ def test_a_value_written_after_the_expiry_survives(conflicts: str) -> None:
     assert b"b" in before and cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @")) == before
 
 
-def apart_with_expiring_string(cluster: TaggedCluster, ttl_ms: int) -> list[int]:
+def apart_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int]:
     """Cut the three replicas apart, and give the first a string. Returns them."""
     replicas = cluster.preference_list(b"{k}")[0]
     isolate(cluster, *replicas[:2])
@@ -80,10 +80,10 @@ def apart_with_expiring_string(cluster: TaggedCluster, ttl_ms: int) -> list[int]
     return replicas
 
 
-def with_later_string(early: str, late: str = "", cluster: TaggedCluster | None = None) -> TaggedCluster:
+def with_later_string(early: str, late: str = "", cluster: RedisCluster | None = None) -> RedisCluster:
     """Three replicas are apart. One has a string that expires, and one a later string. The third gets the commands
     `early` before that expiry, and `late` at the end."""
-    cluster = cluster or TaggedCluster()
+    cluster = cluster or tagged_cluster()
     _, other, third = apart_with_expiring_string(cluster, 2_000)
     assert not isinstance(cluster.call(third, on_numbered_key(0, f"{early}; wait 2500")), Exception)
     cluster.put(other, b"{k}0", b"1000", w=1)
@@ -94,7 +94,7 @@ def with_later_string(early: str, late: str = "", cluster: TaggedCluster | None 
     return cluster
 
 
-def backup_of(cluster: TaggedCluster) -> list[RestoredRecord]:
+def backup_of(cluster: RedisCluster) -> list[RestoredRecord]:
     """The pages of the key, children first, and its record."""
     node, body = cluster.nodes[cluster.first], cluster.bodies(b"{k}0")[cluster.first - 1]
     assert body is not None
@@ -105,7 +105,7 @@ def backup_of(cluster: TaggedCluster) -> list[RestoredRecord]:
     return [(b"b", b"{k}0", one) for one in reversed(found)]
 
 
-def restore(cluster: TaggedCluster, node: int, backup: list[RestoredRecord], source: Source | None = None) -> None:
+def restore(cluster: RedisCluster, node: int, backup: list[RestoredRecord], source: Source | None = None) -> None:
     answer = MembershipCluster.call(cluster, lambda reply: cluster.nodes[node].restore(backup, reply, source))
     assert answer == Admin({"restored": 1})
     cluster.world.run(1_000)
@@ -118,8 +118,8 @@ COLLECTIONS = pytest.mark.parametrize(
 
 
 def partly_expired(
-    command: str, expired: int, live: int, cluster: TaggedCluster | None = None
-) -> tuple[TaggedCluster, Any]:
+    command: str, expired: int, live: int, cluster: RedisCluster | None = None
+) -> tuple[RedisCluster, Any]:
     cluster = with_later_string(adding(command, "old", expired), adding(command, "new", live), cluster)
     before = shown(cluster, READS[command])
     assert sorted(before) == sorted([b"new%d" % number for number in range(live)])
@@ -150,14 +150,9 @@ def test_a_converted_collection_keeps_exactly_its_live_members(
     assert sorted(shown(cluster, READS[command])) == sorted([*before, b"old0"])
 
 
-class SlowWalk(TaggedCluster):
-    """The walk of the node `slow` has read its records, and waits to learn what the others hold."""
-
-    slow = 0
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if target != self.slow or not isinstance(message, HoldsReply):
-            super().transmit(sender, target, message)
+def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
+    """The node's scan reads its records, but never learns what the other replicas hold."""
+    cluster.drops = messages_to({node}, HoldsReply)
 
 
 @pytest.mark.extended
@@ -166,7 +161,7 @@ class SlowWalk(TaggedCluster):
 def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_elements(
     conflicts: str, addition: str
 ) -> None:
-    cluster = SlowWalk()
+    cluster = tagged_cluster()
     for number in range(20):
         cluster.call(cluster.first, f"SET b:other{number} 1")
     cluster.part(cluster.first, cluster.fallback)
@@ -175,12 +170,12 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
     cluster.heal()
     cluster.world.run(5_000)
     assert shown(cluster, "EXISTS @") == 0
-    cluster.slow = cluster.fallback
+    stall_conversion_scan(cluster, cluster.fallback)
     cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}")
     view = cluster.nodes[cluster.first].view
     assert view.bucket(b"b").converting
     refusal = cluster.put(cluster.first, b"{k}0", b"1000", context=EMPTY_CONTEXT)
-    cluster.slow = 0
+    cluster.drops = no_messages
     cluster.run_until(lambda: view.bucket(b"b").properties.conflicts == conflicts, "the change ends")
     cluster.world.run(1_000)
     assert shown(cluster, "EXISTS @") == 0
@@ -189,13 +184,13 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
 
 @pytest.mark.slow
 def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
-    cluster = SlowWalk()
+    cluster = tagged_cluster()
     _, before = partly_expired("SADD", 3_000, 200, cluster)
-    cluster.slow = cluster.second
+    stall_conversion_scan(cluster, cluster.second)
     cluster.call(cluster.first, "KV.BUCKET b conflicts=lww")
     cluster.world.run(PAGES_STAGED_MS + PAGES_KEPT_MS)
     cluster.call(cluster.first, on_numbered_key(0, f"{adding('SADD', 'more', 3_000)}; wait {4 * PAGES_KEPT_MS}"))
-    cluster.slow = 0
+    cluster.drops = no_messages
     view = cluster.nodes[cluster.first].view
     cluster.run_until(lambda: view.bucket(b"b").last_write_wins, "the change ends")
     assert shown(cluster, "SCARD @") == len(before) + 3_000
@@ -205,7 +200,7 @@ def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
 @to_single_values
 @pytest.mark.parametrize("source", [None, Source.WRITABLE])
 def test_a_restore_leaves_out_expired_increments(conflicts: str, source: Source | None) -> None:
-    backup, target = backup_of(with_later_string("INCRBY @ 5")), TaggedCluster(f"conflicts={conflicts}")
+    backup, target = backup_of(with_later_string("INCRBY @ 5")), tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for _ in range(2):
         restore(target, target.first, backup, source)
@@ -219,7 +214,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
     conflicts: str, command: str, expired: int, live: int
 ) -> None:
     cluster, before = partly_expired(command, expired, live)
-    target = TaggedCluster(f"conflicts={conflicts}")
+    target = tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for node, source in ((target.fallback, None), (target.first, Source.WRITABLE)):
         restore(target, node, backup_of(cluster), source)
@@ -243,7 +238,7 @@ def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conf
 
 @pytest.mark.extended
 def test_a_merging_restore_skips_expired_increments_of_another_cluster() -> None:
-    backup, target = backup_of(with_later_string("INCRBY @ 5")), TaggedCluster("conflicts=lww")
+    backup, target = backup_of(with_later_string("INCRBY @ 5")), tagged_cluster("conflicts=lww")
     record = decode_record(backup[-1][2])
     elements = tuple(replace(element, actor=element.actor + 1) for element in record.elements)
     other = Record({element.actor: element.counter for element in elements}, [], elements)
@@ -253,9 +248,9 @@ def test_a_merging_restore_skips_expired_increments_of_another_cluster() -> None
     assert shown(target, "GET @") == b"1005"
 
 
-def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], TaggedCluster]:
+def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisCluster]:
     """In the backup, the old members have expired with a string. In the cluster, they will within 12 s."""
-    source, target = TaggedCluster(), TaggedCluster("conflicts=lww")
+    source, target = tagged_cluster(), tagged_cluster("conflicts=lww")
     one, other, third = apart_with_expiring_string(source, 12_000)
     source.call(third, on_numbered_key(0, adding("SADD", "old", members)))
     target.world.run(3_000)
@@ -312,9 +307,9 @@ HISTORIES = pytest.mark.parametrize(
 )
 
 
-def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms: int = 0) -> TaggedCluster:
+def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms: int = 0) -> RedisCluster:
     """One replica has a string, and one a later string. The third gets `early` between these, and `late` at the end."""
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     one, other, third = cluster.preference_list(b"{k}")[0]
     isolate(cluster, one, other)
     cluster.world.run(2_000)
@@ -342,7 +337,7 @@ def test_a_conversion_keeps_live_elements(conflicts: str, early: str, late: str,
 @to_single_values
 @HISTORIES
 def test_a_restore_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
-    backup, target = backup_of(three_sides(early, late)), TaggedCluster(f"conflicts={conflicts}")
+    backup, target = backup_of(three_sides(early, late)), tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for source in (None, Source.WRITABLE):
         restore(target, target.first, backup, source)
@@ -363,9 +358,9 @@ def test_a_converted_or_restored_key_keeps_its_ttl(
     assert shown(cluster, "PEXPIRETIME @") == before
 
 
-def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> TaggedCluster:
+def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> RedisCluster:
     """Each step gives commands to one of three replicas, which cannot reach each other."""
-    cluster = TaggedCluster(*properties, "w=1", "r=1")
+    cluster = tagged_cluster(*properties, "w=1", "r=1")
     replicas = cluster.preference_list(b"{k}")[0]
     isolate(cluster, *replicas[:2])
     cluster.world.run(3_000)

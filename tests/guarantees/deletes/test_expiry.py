@@ -17,7 +17,7 @@ from quorate.values.expiry.strings import change_expiry
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
 from tests.unit.exchange_cluster import exchange, held
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- The expiry is part of the version, so repair neither revives a value nor makes a tombstone for it. Compare
@@ -124,8 +124,8 @@ def test_a_listing_uses_the_answering_nodes_clock_even_if_that_node_holds_no_rep
 # --- An expiry in the past ends the key on nodes with slower clocks too.
 
 
-def with_a_slow_clock(conflicts: str) -> TaggedCluster:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+def with_a_slow_clock(conflicts: str) -> RedisCluster:
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms -= 500
     return cluster
 

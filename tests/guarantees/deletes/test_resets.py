@@ -11,11 +11,11 @@ from quorate.values.crdt.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
 from quorate.values.crdt.sums import CONTEXT_SUMS_MAX
 from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import always_writable
-from tests.guarantees.support.links import DELAY_MS, EU, US, Regions
+from tests.guarantees.support.links import DELAY_MS, EU, US, between_regions, two_regions
 from tests.unit.counted_members import agree, count, do
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import cluster_of
-from tests.unit.redis_cluster import TaggedCluster, race
+from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
 
 # --- HyperLogLogs.
 
@@ -32,7 +32,7 @@ def estimate_of(begin: int, end: int) -> int:
     return estimate(registers_of(name.encode() for name in names(begin, end)))
 
 
-def sketch_sizes(cluster: TaggedCluster) -> list[int]:
+def sketch_sizes(cluster: RedisCluster) -> list[int]:
     record = record_at(cluster, cluster.first, b"{k}")
     return [len(element.value) for element in record.elements if element.name == b"l"]
 
@@ -47,7 +47,7 @@ def sketch_sizes(cluster: TaggedCluster) -> list[int]:
     "reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "RENAME b:{k} b:{k}3", "PEXPIRE b:{k} 5; wait 10"]
 )
 def test_a_reset_keeps_only_the_elements_that_it_has_not_seen(conflicts: str, creation: str, reset: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     cluster.on_both_sides(reset.replace("@", context), f"{add(97, 98)}; {add(98, 103)}")
@@ -57,7 +57,7 @@ def test_a_reset_keeps_only_the_elements_that_it_has_not_seen(conflicts: str, cr
 
 @pytest.mark.extended
 def test_a_hyperloglog_counts_elements_added_during_a_long_partition_despite_the_old_sketch() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, f"{add(0, 20_000)}; {add(20_000, 40_000)}")
     adds = [add(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
     cluster.on_both_sides("DEL b:{k}", "; wait 7000; ".join(adds))
@@ -66,7 +66,7 @@ def test_a_hyperloglog_counts_elements_added_during_a_long_partition_despite_the
 
 @pytest.mark.extended
 def test_a_hyperloglog_count_stays_exact_after_more_partitions_than_it_has_sketches() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", add(number, number + 1))
     cluster.on_both_sides("DEL b:{k}", f"{add(10, 2_000)}; wait 7000; {add(0, 10)}")
@@ -77,7 +77,7 @@ def test_a_hyperloglog_count_stays_exact_after_more_partitions_than_it_has_sketc
 @pytest.mark.parametrize("delay_ms", range(4))
 @pytest.mark.parametrize("reset", ["KV.DEL b:{k}", "RENAME b:{k} b:{k}2"])
 def test_a_reset_that_races_with_an_addition_removes_the_earlier_elements(reset: str, delay_ms: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, add(50, 51)))
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") in (0, 1)
@@ -85,7 +85,7 @@ def test_a_reset_that_races_with_an_addition_removes_the_earlier_elements(reset:
 
 @pytest.mark.parametrize(("end", "first_left"), [(53, 48), (3_000, 0)])
 def test_a_delete_with_a_context_removes_the_elements_that_were_read_or_is_refused(end: int, first_left: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     reply = cluster.call(cluster.first, f"{add(48, end)}; wait 7000; {add(48, 49)}; KV.DEL b:{{k}} CTX {context}")
@@ -94,7 +94,7 @@ def test_a_delete_with_a_context_removes_the_elements_that_were_read_or_is_refus
 
 
 def test_the_log_and_older_sketches_are_dropped_once_no_reset_can_be_in_flight() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 5))
     cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
     assert len(sketch_sizes(cluster)) == 2
@@ -106,7 +106,7 @@ def test_the_log_and_older_sketches_are_dropped_once_no_reset_can_be_in_flight()
 
 @pytest.mark.parametrize("moved", [False, True])
 def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     cluster.on_both_sides("PING", add(50, 51))
@@ -120,7 +120,7 @@ def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(m
 
 @pytest.mark.slow
 def test_a_context_removes_the_elements_that_were_read_beside_many_expired_sketches() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     assert cluster.call(cluster.first, f"{add(50, 51)}; KV.DEL b:{{k}} CTX {context}; PFCOUNT b:{{k}}") == 1
@@ -128,25 +128,25 @@ def test_a_context_removes_the_elements_that_were_read_beside_many_expired_sketc
 
 @pytest.mark.slow
 def test_the_count_is_exact_if_a_region_becomes_too_slow_soon_after_a_connection_has_ended() -> None:
-    cluster = Regions()
+    cluster = two_regions()
     cluster.cut(EU, 3)
     cluster.cut(EU, 5)
     cluster.cut(3, 5)
     cluster.world.run(50)
     cluster.heal()
     cluster.call(EU, f"wait 2000; {add(0, 50)}; wait 2000")
-    cluster.between_regions_ms = 900
+    cluster.postpones = between_regions(900)
     assert cluster.call(US, "wait 8000; DEL b:{k}") == 1
     cluster.call(EU, f"{add(50, 3_000)}; wait 21000; {add(3_000, 3_100)}")
     assert not cluster.nodes[EU].peers.usable(US) and cluster.nodes[EU].peers.connected(US)
-    cluster.between_regions_ms = DELAY_MS
+    cluster.postpones = between_regions(DELAY_MS)
     cluster.world.run(20_000)
     assert [cluster.call(node, "PFCOUNT b:{k}") for node in (EU, US)] == [estimate_of(50, 3_100)] * 2
 
 
 @pytest.mark.extended
 def test_the_count_is_exact_if_a_clock_steps_back_before_the_partition() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     cluster.ports[cluster.first].skew_ms -= 20_000
     cluster.on_both_sides("DEL b:{k}", f"{add(50, 3_000)}; wait 30000; {add(3_000, 3_050)}")
@@ -154,7 +154,7 @@ def test_the_count_is_exact_if_a_clock_steps_back_before_the_partition() -> None
 
 
 def test_a_context_from_after_an_earlier_reset_is_refused_when_the_log_is_gone() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 5))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     cluster.call(cluster.first, add(5, 10))

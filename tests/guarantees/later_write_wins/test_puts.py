@@ -30,7 +30,7 @@ from quorate_testing.sim.observers.record_invariants import check
 from tests.guarantees.support.clusters import Client, configure, read_and_delete
 from tests.guarantees.support.commands import always_writable
 from tests.planted_bugs import caught
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key, race
+from tests.unit.redis_cluster import on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- A put is later than all that was acknowledged before it began.
@@ -255,7 +255,7 @@ def test_a_retry_at_another_node_issues_its_own_versions() -> None:
 
 
 def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
-    cluster = TaggedCluster("conflicts=lww")
+    cluster = tagged_cluster("conflicts=lww")
     for number, (put_ms, other_ms) in enumerate(product(range(3), repeat=2)):
         cluster.ports[cluster.second].skew_ms += 20
         sent = [
@@ -267,21 +267,9 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
         assert cluster.call(cluster.second, on_numbered_key(number, "GET @")) in (b"10", b"11", b"20", b"21")
 
 
-class Links(SmallCluster):
-    """Links have delays of their own in each direction."""
-
-    def __init__(self, **more: Any) -> None:
-        self.link_ms: dict[tuple[int, int], float] = {}
-        super().__init__(**more)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        self.delay_ms = {sender: self.link_ms.get((sender, target), 1)}
-        super().transmit(sender, target, message)
-
-
 @always_writable
 def test_an_acknowledged_put_is_not_repeated_because_of_an_earlier_put(conflicts: str) -> None:
-    cluster = Links(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
+    cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40
     cluster.nodes[1].put(PutRequest(b"b", b"k", b"slow", w=3), lambda _: None)

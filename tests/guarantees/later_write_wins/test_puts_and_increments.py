@@ -23,7 +23,7 @@ from tests.guarantees.support.links import SlowLinks
 from tests.guarantees.support.races import JitteredCluster
 from tests.planted_bugs import caught
 from tests.unit.cluster_client import ClusterClient, server_of
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
 
 # --- The replies and the final value fit one serial order.
 
@@ -425,7 +425,7 @@ HIDDEN_WRITES = {
 @pytest.mark.extended
 @always_writable
 def test_the_reply_to_a_racing_put_agrees_with_the_stored_value(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (write, hidden, reply, read, value) in enumerate(HIDDEN_WRITES.values()):
         context = cluster.call(cluster.first, on_numbered_key(key, f"{write}; KV.GET @"))[0].decode()
         cluster.on_both_sides("PING", "PING")  # After a loss of contact, a PFADD is stored even if it raises nothing.

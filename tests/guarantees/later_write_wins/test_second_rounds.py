@@ -23,7 +23,7 @@ from quorate.values.versions.write_rules import Rules
 from tests.guarantees.support.clusters import configure, record_at
 from tests.guarantees.support.commands import PUTS, always_writable
 from tests.guarantees.support.links import SlowLinks
-from tests.unit.redis_cluster import TaggedCluster
+from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session
 from tests.unit.small_cluster import SmallCluster
 
@@ -202,7 +202,7 @@ class Race:
             self.cluster.world.run(2)
 
     def pass_on(self, link: tuple[int, int]) -> None:
-        TaggedCluster.transmit(self.cluster, *link, self.cluster.held[link].pop(0))
+        RedisCluster.transmit(self.cluster, *link, self.cluster.held[link].pop(0))
         self.cluster.world.run(2)
 
     def reply(self, session: Session) -> Any:

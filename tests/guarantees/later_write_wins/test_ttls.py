@@ -24,7 +24,7 @@ from tests.guarantees.support.commands import always_writable, every_kind
 from tests.planted_bugs import caught
 from tests.unit.cluster_client import server_of
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.redis_cluster import RedisCluster, TaggedCluster, on_numbered_key, send
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, send, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- A change of the TTL makes no new version of the value.
@@ -262,7 +262,7 @@ def test_the_longer_ttl_of_a_value_that_was_not_replaced_beats_the_ttl_of_its_ed
 # --- A command's reply is about the value whose TTL it has changed.
 
 
-def interrupted(cluster: TaggedCluster, command: str, between: str, key: int = 0) -> tuple[Any, int]:
+def interrupted(cluster: RedisCluster, command: str, between: str, key: int = 0) -> tuple[Any, int]:
     """The reply to `command` if `between` comes after its read, and then the key's lifetime in hundreds of seconds."""
     coordinator, held = cluster.nodes[cluster.second].coordinator, []
     put = coordinator.put
@@ -297,7 +297,7 @@ INTERRUPTIONS = [
 @pytest.mark.sources
 @always_writable
 def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTIONS):
         cluster.call(cluster.first, on_numbered_key(key, created))
         assert interrupted(cluster, command, between, key) == (reply, ttl_s), (created, command, between)
@@ -306,7 +306,7 @@ def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflict
 @pytest.mark.sources
 @pytest.mark.parametrize("members", [1, 300])
 def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))
     reply, ttl_s = interrupted(cluster, "GETEX @ EX 100", f"DEL @; SADD @ {added}")
@@ -315,7 +315,7 @@ def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) 
 
 @pytest.mark.sources
 def test_persist_finds_the_ttl_of_the_bucket_on_a_new_value() -> None:
-    cluster = TaggedCluster("ttl=600")
+    cluster = tagged_cluster("ttl=600")
     cluster.call(cluster.first, on_numbered_key(0, "INCR @; PERSIST @"))
     assert interrupted(cluster, "PERSIST @", "DEL @; INCR @") == (1, -1)
 
@@ -324,7 +324,7 @@ def test_persist_finds_the_ttl_of_the_bucket_on_a_new_value() -> None:
 @every_kind
 def test_the_ttl_of_an_increment_does_not_pass_to_the_next_value(conflicts: str) -> None:
     """HTTP's `?ttl=` on a counter that has a string beside it."""
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))
     node, held, totals = cluster.nodes[cluster.second], [], []
     put = node.put
@@ -374,7 +374,7 @@ MISSED_CHANGES = [
 @pytest.mark.extended
 @always_writable
 def test_del_reports_whether_the_key_existed_although_its_coordinator_has_missed_a_change(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     transmit, origins = cluster.transmit, (cluster.first, cluster.second, cluster.fallback)
 
     def hide(sender: int, target: int, message: object) -> None:

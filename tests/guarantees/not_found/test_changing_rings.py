@@ -18,10 +18,11 @@ from quorate.interface.store import Admin, MembershipChange
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import always_writable
-from tests.guarantees.support.links import HoldingCluster
+from tests.guarantees.support.links import ring_messages_of, strict_cluster
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import KEYS as ALL_KEYS
 from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.small_cluster import no_messages
 
 # --- Some members learn of a new ring late. They read what the others write, and write what the others read. Compare
 # scylladb#6128.
@@ -43,7 +44,7 @@ def operator(deaf: tuple[int, ...]) -> int:
     return next(number for number in (2, 3, 4) if number not in deaf)
 
 
-def hindered(cluster: HoldingCluster, deaf: tuple[int, ...]) -> bool:
+def hindered(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
     """Return whether two changing replicas of some partition receive no messages, which blocks the plan for all
     nodes."""
     before = PreferenceLists(cluster.ring)
@@ -51,35 +52,35 @@ def hindered(cluster: HoldingCluster, deaf: tuple[int, ...]) -> bool:
     return any(GONE in places and sum(number in places for number in deaf) >= R for places in replicas)
 
 
-def advance(cluster: HoldingCluster, begin: str, end: str, limit_ms: float) -> bool:
+def advance(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, end: str, limit_ms: float) -> bool:
     """Advance all nodes that receive messages to the next stage. Returns False if they do not get there in time."""
     if begin == BEFORE:
-        cluster.begin(operator(cluster.deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
+        cluster.begin(operator(deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
     version = 1 + COURSE.index(end)
     until_ms = cluster.world.now_ms + limit_ms
     while cluster.world.now_ms < until_ms:
-        hearing = [number for number in cluster.running() if number not in cluster.deaf]
+        hearing = [number for number in cluster.running() if number not in deaf]
         if NEWCOMER in hearing and all(cluster.nodes[number].ring().version == version for number in hearing):
             return True
         cluster.world.run(1)
     return False
 
 
-def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[HoldingCluster, bool]:
+def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[MembershipCluster, bool]:
     """Return a cluster in which the deaf nodes use `older` and the others `newer`, and whether that state was
     reached."""
-    cluster = HoldingCluster(5)
+    cluster = strict_cluster(5)
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
     if older != BEFORE:
-        assert advance(cluster, BEFORE, older, 60_000)
+        assert advance(cluster, (), BEFORE, older, 60_000)
     for number in deaf if older == BEFORE else ():
         # Away: a newcomer is compared with everybody who can be reached, so whoever has not begun is waited for.
         for other in set(cluster.running()) - set(deaf):
             cluster.cut(number, other)
         cluster.cut_links |= {(number, NEWCOMER), (NEWCOMER, number)}
-    cluster.deaf = deaf
-    reached = advance(cluster, older, newer, 20_000)
+    cluster.drops = ring_messages_of(deaf)
+    reached = advance(cluster, deaf, older, newer, 20_000)
     cluster.heal()
     cluster.world.run(10)
     for number in deaf:
@@ -87,7 +88,7 @@ def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[HoldingC
     return cluster, reached
 
 
-def put_all(cluster: HoldingCluster, node: int, prefix: bytes) -> dict[bytes, Any]:
+def put_all(cluster: MembershipCluster, node: int, prefix: bytes) -> dict[bytes, Any]:
     answers: dict[bytes, Any] = {}
     for key in KEYS:
         request = PutRequest(b"b", key, prefix + key, context=EMPTY_CONTEXT, w=W, timeout_ms=TIMEOUT_MS)
@@ -96,7 +97,7 @@ def put_all(cluster: HoldingCluster, node: int, prefix: bytes) -> dict[bytes, An
     return answers
 
 
-def get_all(cluster: HoldingCluster, node: int, keys: list[bytes]) -> dict[bytes, Any]:
+def get_all(cluster: MembershipCluster, node: int, keys: list[bytes]) -> dict[bytes, Any]:
     answers: dict[bytes, Any] = {}
     for key in keys:
         request = GetRequest(b"b", key, R, TIMEOUT_MS)
@@ -136,10 +137,10 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
     # What the older ring's writers send arrives first at the member that goes.
     cluster.holds = lambda sender, target, message: isinstance(message, Write) and target not in (*deaf, GONE)
     third = put_all(cluster, behind, b"3-")
-    cluster.holds = lambda sender, target, message: False
+    cluster.holds = no_messages
     check_read(get_all(cluster, ahead, done(third)), b"3-")
-    cluster.release()
-    cluster.deaf = ()
+    cluster.release_held()
+    cluster.drops = no_messages
     cluster.run_until(
         lambda: (
             (len(reads), len(reads_ahead)) == (len(written), len(rewritten)) and len(first) == len(second) == len(KEYS)
@@ -187,11 +188,11 @@ def properties(text: str) -> dict[str, str]:
     return dict(zip(("n", "r", "w"), text.split(), strict=True))
 
 
-def set_quorums(cluster: HoldingCluster, text: str) -> None:
+def set_quorums(cluster: MembershipCluster, text: str) -> None:
     configure(cluster, **properties(text))
 
 
-def write_all(cluster: HoldingCluster, node: int, prefix: bytes) -> dict[bytes, Any]:
+def write_all(cluster: MembershipCluster, node: int, prefix: bytes) -> dict[bytes, Any]:
     answers: dict[bytes, Any] = {}
     for key in QUORUM_KEYS:
         request = PutRequest(b"b", key, prefix + key, timeout_ms=TIMEOUT_MS)
@@ -200,7 +201,7 @@ def write_all(cluster: HoldingCluster, node: int, prefix: bytes) -> dict[bytes, 
     return answers
 
 
-def count_reads(cluster: HoldingCluster, node: int, written: dict[bytes, Any], prefix: bytes) -> int:
+def count_reads(cluster: MembershipCluster, node: int, written: dict[bytes, Any], prefix: bytes) -> int:
     """Count the answered reads. Each must return every acknowledged write, or know that it was replaced."""
     answers: dict[bytes, Any] = {}
     keys = [key for key, answer in written.items() if isinstance(answer, PutResult)]
@@ -220,20 +221,20 @@ def count_reads(cluster: HoldingCluster, node: int, written: dict[bytes, Any], p
 @pytest.mark.parametrize(("before", "after"), CHANGES)
 @pytest.mark.parametrize("deaf", [(2,), (), (4,), (3, 5)])
 def test_no_read_misses_a_write_while_quorums_change(before: str, after: str, deaf: tuple[int, ...]) -> None:
-    cluster = HoldingCluster(5)
+    cluster = strict_cluster(5)
     set_quorums(cluster, before)
     promised = sum(int(number) for number in before.split()[1:]) > int(before.split(maxsplit=1)[0])
     written, prefix = write_all(cluster, 3, b"0-"), b"0-"
     assert all(isinstance(answer, PutResult) for answer in written.values())
     cluster.in_haste = False
-    cluster.deaf = deaf
+    cluster.drops = ring_messages_of(deaf)
     results: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", properties(after), results.append)
     behind = deaf[0] if deaf else 2
     answered, turns = 0, 0
     while not (results and cluster.steady()):
         if turns == 12:
-            cluster.deaf = ()  # From now on everybody hears of it.
+            cluster.drops = no_messages  # From now on everybody hears of it.
         turns += 1
         assert turns < 200, "the change comes to its end"
         for writer, reader in ((1, behind), (behind, 1)):

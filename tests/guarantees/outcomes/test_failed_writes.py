@@ -15,7 +15,7 @@ from quorate.interface.store import ExpiryRequest
 from quorate.node.consistent.groups.path import change_register_expiry
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.planted_bugs import caught
-from tests.unit.redis_cluster import TaggedCluster
+from tests.unit.redis_cluster import tagged_cluster
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
@@ -190,7 +190,7 @@ def test_a_restarted_put_remembers_which_replicas_are_being_filled(delete: bool,
 def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
     line: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:k 1")
     monkeypatch.setattr(DataSession, "is_register", lambda self, key: True)  # As the command saw it when it began.
     monkeypatch.setattr(DataSession, "spans", lambda self, keys: True)
@@ -203,7 +203,7 @@ def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
 @pytest.mark.parametrize("creation", ["SET b:k v", "SADD b:k a", "PING"])
 @pytest.mark.parametrize("origin", ["first", "fallback"])
 def test_an_expire_during_a_bucket_conversion_is_unavailable_and_changes_nothing(creation: str, origin: str) -> None:
-    cluster, replies = TaggedCluster(), []
+    cluster, replies = tagged_cluster(), []
     node = getattr(cluster, origin)
     before = cluster.call(node, f"{creation}; TTL b:k")
     request = ExpiryRequest(b"b", b"k", cluster.ports[node].wall_ms() + 100_000)

@@ -15,7 +15,17 @@ from quorate.dynamo.requests import GetRequest
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.values.requests import ForwardPut
 from tests.unit.api.resp.outages import KEY, Outage
-from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, on_key, send
+from tests.unit.redis_cluster import (
+    AP,
+    EU,
+    US,
+    RedisCluster,
+    Regions,
+    hold_back,
+    on_key,
+    send,
+    tagged_cluster,
+)
 from tests.unit.resp_session import Session, command
 from tests.unit.takes import TAKES, change_after_each_prepare, taken_in
 from tests.unit.transaction_cluster import TransactionCluster
@@ -25,7 +35,7 @@ from tests.unit.transaction_cluster import TransactionCluster
 
 @pytest.mark.parametrize("late", [ForwardPut, TakePrepare])
 def test_an_abandoned_pop_is_not_executed_later(late: type) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second if late is ForwardPut else cluster.first, (late, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
@@ -34,7 +44,7 @@ def test_an_abandoned_pop_is_not_executed_later(late: type) -> None:
     assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"next"
 
 
-def never_settled(cluster: TaggedCluster, client: Session) -> Any:
+def never_settled(cluster: RedisCluster, client: Session) -> Any:
     """Return the reply to a pop through `second` that is done, if that node is cut off before it learns the outcome."""
     cluster.part(cluster.second)
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX + 2_000)
@@ -45,7 +55,7 @@ def never_settled(cluster: TaggedCluster, client: Session) -> Any:
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", bytes(range(256)) * 100 + b"; taken=,"], ids=["empty", "binary"])
 def test_the_error_of_a_failed_pop_carries_the_whole_popped_value(value: bytes) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     ports = cluster.ports[cluster.second]
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
     hold_back(cluster, cluster.first, ForwardReply)
@@ -55,7 +65,7 @@ def test_the_error_of_a_failed_pop_carries_the_whole_popped_value(value: bytes) 
 
 @pytest.mark.slow
 def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> None:
-    cluster, members = TaggedCluster(), {b"m%d" % number for number in range(3_000)}
+    cluster, members = tagged_cluster(), {b"m%d" % number for number in range(3_000)}
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}"))
     delivered = cluster.call(cluster.second, on_key("SPOP @ 1400"))
     hold_back(cluster, cluster.first, ForwardReply)
@@ -65,7 +75,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
 
 
 def test_a_value_that_changes_after_the_prepare_is_returned_as_it_was_popped() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
     assert cluster.call(cluster.first, on_key("GET @")) is None
@@ -90,7 +100,7 @@ def test_a_region_that_does_not_store_the_bucket_can_pop() -> None:
 
 
 def test_a_pop_during_a_change_to_conflicts_none_removes_nothing() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.second, ForwardPut)
     send(cluster, cluster.second, on_key("GETDEL @"))
@@ -120,7 +130,7 @@ POPS = [
 class Pipeline(Session):
     """Its first command, a GET, is answered only after `go_on`."""
 
-    def __init__(self, cluster: TaggedCluster, *lines: str) -> None:
+    def __init__(self, cluster: RedisCluster, *lines: str) -> None:
         node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
         get = node.get
 
@@ -141,7 +151,7 @@ class Pipeline(Session):
 def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply(
     conflicts: str, creation: str, pop: str
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     for before in ((), ("TYPE b:k",)):  # With the second, the pop first waits for its key.
         for leave in ("reset", "close"):
@@ -157,13 +167,13 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply
 
 
 def test_a_waiting_pop_does_not_block_other_commands() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     Pipeline(cluster, "SPOP b:k", "SET b:other done")
     assert cluster.call(cluster.second, "GET b:other") == b"done"
 
 
 def test_a_pop_waits_while_its_client_reads_no_replies() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:k job")
     client = Pipeline(cluster, "SPOP b:k")
     client.connection.pause_writing()
@@ -205,7 +215,7 @@ class StalledClock:
         return self._clock.monotonic_ms() + self.stalled_ms
 
 
-def gets_job(cluster: TaggedCluster, server: RespServer, pop: str, closes: bool) -> bool:
+def gets_job(cluster: RedisCluster, server: RespServer, pop: str, closes: bool) -> bool:
     """If the client `closes`, the kernel has the end of its stream before the node reads the pop."""
     client = Session(server=server)
     served, far_end = socket.socketpair()
@@ -221,7 +231,7 @@ def gets_job(cluster: TaggedCluster, server: RespServer, pop: str, closes: bool)
     return "job" in str(reply)
 
 
-def stalled_server(cluster: TaggedCluster) -> RespServer:
+def stalled_server(cluster: RedisCluster) -> RespServer:
     ports = cluster.ports[cluster.first]
     clock = StalledClock(ports)
     server = RespServer(cluster.nodes[cluster.first], clock, ports)
@@ -234,7 +244,7 @@ def stalled_server(cluster: TaggedCluster) -> RespServer:
 def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
     conflicts: str, creation: str, pop: str, read_after_ms: int
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     server = stalled_server(cluster)
     cluster.world.run(read_after_ms)
@@ -243,7 +253,7 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
 
 
 def test_a_half_closed_client_is_served_again_after_the_stall() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:k job")
     server = stalled_server(cluster)
     cluster.world.run(2 * CLIENT_SWEEP_INTERVAL_MS + 1)

@@ -32,17 +32,15 @@ DOCUMENTS = {
 }
 
 
-class RetryingCluster(RedisCluster):
-    def attempt(self, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
-        """The first attempt, or a retry with this age."""
-        limit = f"TIMEOUT 1000@{self.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
-        line = (
-            f"KV.PUT b:k {document or DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
-        )
-        return self.call(self.fallback if age_ms else self.first, line)
+def attempt(cluster: RedisCluster, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
+    """Send the first attempt, or a retry with this age."""
+    limit = f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
+    line = f"KV.PUT b:k {document or DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+    return cluster.call(cluster.fallback if age_ms else cluster.first, line)
 
-    def held(self) -> list[tuple[bytes, int]]:
-        return [(one[0], one[3]) for one in self.call(self.second, "KV.GET b:k")[1]]
+
+def values_and_expiries(cluster: RedisCluster) -> list[tuple[bytes, int]]:
+    return [(one[0], one[3]) for one in cluster.call(cluster.second, "KV.GET b:k")[1]]
 
 
 @pytest.mark.parametrize(
@@ -65,42 +63,42 @@ class RetryingCluster(RedisCluster):
 )
 @pytest.mark.parametrize("age_ms", [3_000, 2 * CLOCK_SKEW_MAX_MS])
 def test_a_retried_collection_write_keeps_later_writes(conflicts: str, kind: str, later: str, age_ms: int) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
-    assert isinstance(cluster.attempt(kind), bytes)
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    assert isinstance(attempt(cluster, kind), bytes)
     cluster.call(cluster.second, f"{later}; wait 3000; PING")
-    before = cluster.held()
-    assert FORGOTTEN in str(cluster.attempt(kind, age_ms))
-    assert cluster.held() == before
+    before = values_and_expiries(cluster)
+    assert FORGOTTEN in str(attempt(cluster, kind, age_ms))
+    assert values_and_expiries(cluster) == before
 
 
 @every_kind
 def test_an_immediate_retry_is_not_applied_twice(conflicts: str) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
-    cluster.attempt("set")
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    attempt(cluster, "set")
     assert cluster.call(cluster.second, "SREM b:k f") == 1
-    assert FORGOTTEN in str(cluster.attempt("set", 100))
+    assert FORGOTTEN in str(attempt(cluster, "set", 100))
     assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"a"]
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
 @pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100", "PXAT {}"])
 def test_a_retry_succeeds_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
+    cluster = RedisCluster(f"conflicts={conflicts}")
     options = options.format(cluster.ports[1].wall_ms() + 100_000)
-    cluster.attempt(kind, 0, options)
+    attempt(cluster, kind, 0, options)
     cluster.world.run(3_000)
-    before = cluster.held()
-    assert isinstance(cluster.attempt(kind, 3_100, options), bytes)
-    assert cluster.held() == before
+    before = values_and_expiries(cluster)
+    assert isinstance(attempt(cluster, kind, 3_100, options), bytes)
+    assert values_and_expiries(cluster) == before
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("earlier", ["PING", f"HSET b:k old 1; wait {CLOCK_SKEW_MAX_MS + 4_000}; PING"])
 def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, earlier: str) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
+    cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.second, earlier)
-    assert FORGOTTEN in str(cluster.attempt("hash", GRACE_DEFAULT_MS + 100_000_000))
-    assert isinstance(cluster.attempt("hash", 3_000), bytes)
+    assert FORGOTTEN in str(attempt(cluster, "hash", GRACE_DEFAULT_MS + 100_000_000))
+    assert isinstance(attempt(cluster, "hash", 3_000), bytes)
     assert cluster.call(cluster.second, "HKEYS b:k") == [b"a", b"f"]
 
 
@@ -114,9 +112,9 @@ def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, e
     ],
 )
 def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, size: str, removal: str) -> None:
-    cluster = RetryingCluster("conflicts=none")
+    cluster = RedisCluster("conflicts=none")
     retry = f"KV.PUTPART b:k 2 application/vnd.quorate.{kind}+json {part} RETRY"
-    cluster.attempt(kind)
+    attempt(cluster, kind)
     before = cluster.call(1, size)
     assert cluster.call(1, retry) == b"OK" and cluster.call(1, size) == before + 3
     assert cluster.call(1, f"{removal}; {retry}") == b"OK" and cluster.call(1, size) == before + 2
@@ -131,13 +129,13 @@ def part(kind: str, begin: int, end: int) -> str:
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("members", [100, 1_000])
 def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts: str, kind: str, members: int) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
-    cluster.attempt(kind, document=large(kind, 0, members))
+    cluster = RedisCluster(f"conflicts={conflicts}")
+    attempt(cluster, kind, document=large(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
     assert cluster.call(1, part(kind, members, members + 50)) == b"OK"
-    before = cluster.held()
-    assert isinstance(cluster.attempt(kind, 3_000, document=large(kind, 0, members)), bytes)
-    assert cluster.held() == before and before[0][1] == expiry_ms
+    before = values_and_expiries(cluster)
+    assert isinstance(attempt(cluster, kind, 3_000, document=large(kind, 0, members)), bytes)
+    assert values_and_expiries(cluster) == before and before[0][1] == expiry_ms
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
@@ -154,25 +152,25 @@ def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts
 def test_a_lost_put_does_not_count_as_done_just_because_the_key_has_its_members(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
+    cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(1, f"KV.PUT b:k {large('hash', 0, held)} TYPE {MEDIA_TYPES[HASH]}; {then}")
-    assert FORGOTTEN in str(cluster.attempt("hash", 100, document=large("hash", 0, members)))
+    assert FORGOTTEN in str(attempt(cluster, "hash", 100, document=large("hash", 0, members)))
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("left", [0, 1])
 def test_a_part_is_not_appended_to_a_different_collection(conflicts: str, kind: str, left: int) -> None:
-    cluster = RetryingCluster(f"conflicts={conflicts}")
+    cluster = RedisCluster(f"conflicts={conflicts}")
     if left:
-        cluster.attempt(kind)
-    before = cluster.held()
+        attempt(cluster, kind)
+    before = values_and_expiries(cluster)
     assert isinstance(cluster.call(1, part(kind, 100, 150) + " RETRY" * left), Exception)
-    assert cluster.held() == before
+    assert values_and_expiries(cluster) == before
 
 
 def test_a_part_continues_a_list_that_workers_are_popping() -> None:
-    cluster = RetryingCluster("conflicts=none")
-    cluster.attempt("list", document=large("list", 0, 100))
+    cluster = RedisCluster("conflicts=none")
+    attempt(cluster, "list", document=large("list", 0, 100))
     assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90
 
 

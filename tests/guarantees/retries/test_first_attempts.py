@@ -30,9 +30,10 @@ from tests.guarantees.support.commands import always_writable, read_token, to_si
 from tests.planted_bugs import caught
 from tests.unit.conversion_cluster import ConversionCluster, started
 from tests.unit.exchange_cluster import stored_key
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.outcome_cluster import KEY as REPEATED_KEY
 from tests.unit.outcome_cluster import KINDS, OutcomeCluster, kind_of
-from tests.unit.redis_cluster import TaggedCluster
+from tests.unit.redis_cluster import RedisCluster, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- A node stores an attempt and is cut off. The client retries through another node.
@@ -157,14 +158,14 @@ def test_the_context_of_a_delete_lists_the_replaced_operations(later: bytes | No
 CLIENTS = 50
 
 
-def retry(cluster: TaggedCluster, operation: int, **more: object) -> PutResult | Failure:
+def retry(cluster: RedisCluster, operation: int, **more: object) -> PutResult | Failure:
     value = b"%d" % operation
     return cluster.put(cluster.second, b"{k}", value, operation=operation, repeated=True, age_ms=50, **more)
 
 
-def after_a_failure(conflicts: str = "siblings", clients: int = CLIENTS, **more: object) -> TaggedCluster:
+def after_a_failure(conflicts: str = "siblings", clients: int = CLIENTS, **more: object) -> RedisCluster:
     """`first` has stored the attempt at operation 25 and is down. All operations were retried through `second`."""
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.delay_ms[cluster.first] = 50
     cluster.nodes[cluster.first].put(PutRequest(b"b", b"{k}", b"25", operation=25, **more), lambda _: None)
     cluster.world.run(5)
@@ -176,7 +177,7 @@ def after_a_failure(conflicts: str = "siblings", clients: int = CLIENTS, **more:
     return cluster
 
 
-def listed(cluster: TaggedCluster) -> int:
+def listed(cluster: RedisCluster) -> int:
     record = record_at(cluster, cluster.second, b"{k}")
     return max(len(sibling.ended) for sibling in record.siblings)
 
@@ -230,7 +231,7 @@ def test_a_node_that_cannot_find_the_retries_refuses_the_context() -> None:
 
 @pytest.mark.extended
 def test_a_first_attempt_stays_replaced_however_long_a_fallback_holds_it() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     isolate(cluster, cluster.fallback)
     cluster.world.run(2_000)
     assert isinstance(cluster.put(cluster.fallback, b"{k}", b"25", operation=25, w=1), PutResult)
@@ -419,28 +420,21 @@ def stored(cluster: ConversionCluster, node: int) -> Record:
     return Record({}, []) if found is None else decode_record(found[2])
 
 
-class LateSecondRound(ConversionCluster):
+def delay_second_round(cluster: MembershipCluster, late: int) -> None:
     """The node `late` does not learn that its put is contested, nor how the others have settled the key."""
 
-    late = 0
-
-    def __init__(self) -> None:
-        self.delayed: list[tuple[int, int, PeerMessage]] = []
-        super().__init__(3)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        is_news = target == self.late and (isinstance(message, Conflict) or self._settles(message))
-        if is_news or (sender == self.late and isinstance(message, HoldsAsk)):
-            self.delayed.append((sender, target, message))
-        else:
-            super().transmit(sender, target, message)
-
-    def _settles(self, message: PeerMessage) -> bool:
-        """True if it changes the record without a new event."""
+    def settles(message: PeerMessage) -> bool:
+        """True if the message changes the record without a new event."""
         if not isinstance(message, Write):
             return False
-        old, new = stored(self, self.late), decode_record(message.body)
+        old, new = stored(cluster, late), decode_record(message.body)
         return new != old and new.clock == old.clock
+
+    def is_delayed(sender: int, target: int, message: PeerMessage) -> bool:
+        is_news = target == late and (isinstance(message, Conflict) or settles(message))
+        return is_news or (sender == late and isinstance(message, HoldsAsk))
+
+    cluster.holds = is_delayed
 
 
 @to_single_values
@@ -449,7 +443,7 @@ class LateSecondRound(ConversionCluster):
 def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     conflicts: str, nodes: tuple[int, ...], between: bool
 ) -> None:
-    cluster, (first, late, other), replies = LateSecondRound(), nodes, list[Any]()
+    cluster, (first, late, other), replies = ConversionCluster(3), nodes, list[Any]()
     cluster.world.run(3_000)
     cluster.isolate(late)
     assert isinstance(cluster.put(first, b"k", b"v", operation=7), PutResult)
@@ -459,13 +453,12 @@ def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None
     cluster.heal(introduced=True)
-    cluster.late = late
+    delay_second_round(cluster, late)
     cluster.nodes[late].put(PutRequest(b"b", b"k", b"v", operation=7, timeout_ms=5_000), replies.append)
     cluster.begin_change(other, conflicts)
     cluster.world.run(100)
-    cluster.late, before = 0, stored(cluster, other)
-    for envelope in cluster.delayed:
-        cluster.transmit(*envelope)
+    before = stored(cluster, other)
+    cluster.release_held()
     cluster.until_steady()
     assert isinstance(replies[0], PutResult)
     assert cluster.values(1, b"k") == [b"v"]

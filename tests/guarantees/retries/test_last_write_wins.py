@@ -12,19 +12,19 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of
 from tests.guarantees.support.commands import read_token, values_after_return
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 
 KEY = b"{k}"
 FAST_MS = 40_000
 
 
-def held(cluster: TaggedCluster, node: int) -> list[Sibling]:
+def held(cluster: RedisCluster, node: int) -> list[Sibling]:
     return record_at(cluster, node, KEY).siblings
 
 
-def after_a_lost_retry() -> TaggedCluster:
+def after_a_lost_retry() -> RedisCluster:
     """`first` has a fast clock, has stored an attempt and is down. The retry has lost to a concurrent put."""
-    cluster = TaggedCluster("conflicts=lww")
+    cluster = tagged_cluster("conflicts=lww")
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     isolate(cluster, first)
     cluster.part(second, cluster.fallback)
@@ -95,10 +95,10 @@ def test_the_losing_write_is_collected_like_a_tombstone() -> None:
     assert [one.value for one in after_collection(record, now_ms).siblings] == [b"7"]
 
 
-def after_a_lost_race() -> TaggedCluster:
+def after_a_lost_race() -> RedisCluster:
     """`first` has missed an acknowledged value from a fast clock. Its put has lost to that on another replica, and
     it has failed before the second round."""
-    cluster = TaggedCluster("conflicts=lww")
+    cluster = tagged_cluster("conflicts=lww")
     first, second = cluster.first, cluster.second
     cluster.ports[second].skew_ms = FAST_MS
     cluster.cut(first, second)
@@ -132,9 +132,9 @@ RACED_KEY = b"{k}0"
 YEAR_MS = 365 * 86_400_000
 
 
-def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[TaggedCluster, int, int]:
+def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisCluster, int, int]:
     """The first replica has a put that loses to these commands, or to a put. Returns that replica and the third."""
-    cluster = TaggedCluster("conflicts=lww", "w=1", "r=1")
+    cluster = tagged_cluster("conflicts=lww", "w=1", "r=1")
     first, second, third = cluster.preference_list(RACED_KEY)[0]
     cluster.part(first)
     cluster.world.run(2_000)

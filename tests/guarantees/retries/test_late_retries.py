@@ -19,7 +19,7 @@ from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import PUTS, always_writable
-from tests.guarantees.support.links import EU, US, Regions, SlowLinks
+from tests.guarantees.support.links import EU, US, SlowLinks, between_regions, two_regions
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster
@@ -41,8 +41,7 @@ class Split(RedisCluster):
     """
 
     def __init__(self, conflicts: str = "siblings", side: str = "replica") -> None:
-        MembershipCluster.__init__(self, 5, anti_entropy=True)
-        self.world.run(3_000)
+        super().__init__(size=5)
         self.call(1, f"KV.BUCKET b conflicts={conflicts}")
         self.world.run(1_000)
         replicas, fallbacks = self.preference_list(KEY)
@@ -238,8 +237,8 @@ def test_a_fallback_does_not_apply_the_retry_over_the_later_writes(conflicts: st
 
 @pytest.mark.extended
 def test_a_late_retry_does_not_revive_a_replaced_value_in_another_region() -> None:
-    cluster = Regions()
-    cluster.between_regions_ms = 400
+    cluster = two_regions()
+    cluster.postpones = between_regions(400)
     assert isinstance(cluster.put(EU, KEY, b"old", operation=PUT), PutResult)
     assert isinstance(cluster.put(US, KEY, b"old", operation=PUT, repeated=True, age_ms=50), PutResult)
     update(cluster, EU)

@@ -11,15 +11,13 @@ from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.values.elements.changes import NOT_CONTINUED
 from tests.guarantees.support.commands import EVERY_TYPE, always_writable, every_kind, large
 from tests.guarantees.support.importing import Calls, ImportCluster, in_parts
-from tests.unit.redis_cluster import TaggedCluster, race
+from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
 
 SET = "application/vnd.quorate.set+json"
 RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT @ ["new"] TYPE {SET}']
 
 
-def begin(
-    cluster: TaggedCluster, key: str, members: int = 200, options: str = "", kind: str = "set"
-) -> tuple[str, str]:
+def begin(cluster: RedisCluster, key: str, members: int = 200, options: str = "", kind: str = "set") -> tuple[str, str]:
     """Write the first part. Returns the command for the second, without and with the context."""
     media_type = SET.replace("set", kind)
     context = cluster.call(cluster.first, f"KV.PUT {key} {large(kind, 0, members)} TYPE {media_type} {options}")
@@ -31,7 +29,7 @@ def begin(
 @every_kind
 @pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
 def test_an_imported_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(12):
         key = f"b:{{k}}{delay_ms}"
         part = begin(cluster, key, (20, 300)[delay_ms % 2])[0]
@@ -42,7 +40,7 @@ def test_an_imported_part_does_not_outlive_its_key(conflicts: str, ending: str) 
 @pytest.mark.slow
 @every_kind
 def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms, members in product(range(14), (20, 300)):
         key = f"b:{{k}}{delay_ms}-{members}"
         part = begin(cluster, key, members)[1]
@@ -53,7 +51,7 @@ def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(c
 @pytest.mark.extended
 @always_writable
 def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
-    cluster, left = TaggedCluster(f"conflicts={conflicts}"), set[int]()
+    cluster, left = tagged_cluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
         part = begin(cluster, key, 20)[1]
@@ -67,7 +65,7 @@ def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts:
 @always_writable
 @pytest.mark.parametrize("other_side", ["DEL b:k", *RECREATIONS[::2]])
 def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k")[1]
     cluster.on_both_sides(other_side.replace("@", "b:k"), "SADD b:k concurrent")
     for retry in ("", " RETRY"):
@@ -78,7 +76,7 @@ def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(con
 @pytest.mark.extended
 @every_kind
 def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(8):
         key = f"b:{{k}}{delay_ms}"
         part = begin(cluster, key, options="TTL 5")[0]
@@ -89,7 +87,7 @@ def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
 @every_kind
 @pytest.mark.parametrize("members", [1, 300])
 def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str, members: int) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     for recreation in RECREATIONS:
         part = begin(cluster, "b:k", members)[1]
         assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(NOT_CONTINUED)
@@ -98,7 +96,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
 
 
 def test_a_first_part_is_not_batched_with_a_new_collection() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
     assert NOT_CONTINUED in str(cluster.call(cluster.first, f'KV.PUTPART b:k 1 {SET} ["b"] CTX {context}'))
@@ -110,7 +108,7 @@ def test_a_first_part_is_not_batched_with_a_new_collection() -> None:
 def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
     conflicts: str, kind: str, retry: str
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}", "ttl=100")
+    cluster = tagged_cluster(f"conflicts={conflicts}", "ttl=100")
     for before in ("PING", "DEL b:k", "SET b:k text", "PEXPIRE b:k 5; wait 10; PING"):
         cluster.call(cluster.second, before)
         part = begin(cluster, "b:k", 300, kind=kind)[1]
@@ -120,13 +118,13 @@ def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
 
 @every_kind
 def test_clients_may_remove_the_members_of_the_first_part(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k")[1]
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
 
 
 def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     absent = cluster.context()
     part, other = begin(cluster, "b:k")[0], begin(cluster, "b:other")[1].split()[-1]
     for context, error in ((other, FOREIGN_CONTEXT), (absent, "first part"), ("x", "malformed")):
@@ -138,7 +136,7 @@ def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
 def test_an_imported_part_in_a_transaction_is_checked_only_at_the_leader(
     conflicts: str, kind: str, members: int
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k", members, kind=kind)[1]
     is_small_enough_for_the_leader = members == 20
     reply = b"OK" if is_small_enough_for_the_leader else b"UNCHECKED"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key
 
 always_writable = pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 to_single_values = pytest.mark.parametrize("conflicts", ["lww", "none"])
@@ -27,13 +27,13 @@ MEMBERS = " ".join(map(str, range(2_000)))
 PUTS = ["SET b:{k} v", "KV.PUT b:{k} v OP 7"]
 
 
-def convert(cluster: TaggedCluster, conflicts: str) -> None:
+def convert(cluster: RedisCluster, conflicts: str) -> None:
     assert not isinstance(cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}"), Exception)
     cluster.world.run(5_000)
     assert cluster.nodes[cluster.first].view.bucket(b"b").properties.conflicts == conflicts
 
 
-def shown(cluster: TaggedCluster, read: str, key: int = 0) -> Any:
+def shown(cluster: RedisCluster, read: str, key: int = 0) -> Any:
     """The reply to `read`, which must be the same through every node."""
     first, *others = [cluster.call(node, on_numbered_key(key, read)) for node in cluster.nodes]
     assert others == [first] * len(others)
@@ -56,14 +56,14 @@ def call_with_contexts(cluster: Any, node: int, number: int, lines: str) -> Any:
     return reply
 
 
-def values_after_return(cluster: TaggedCluster) -> set[tuple[bytes, ...]]:
+def values_after_return(cluster: RedisCluster) -> set[tuple[bytes, ...]]:
     """Heal the cluster. Returns the different values of `b:{k}` that its nodes then read."""
     cluster.heal()
     cluster.world.run(5_000)
     return {tuple(cluster.values(node, b"{k}", r=3)) for node in cluster.nodes}
 
 
-def read_token(cluster: TaggedCluster) -> str:
+def read_token(cluster: RedisCluster) -> str:
     """The context of `b:{k}`."""
     return cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Container
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import default_properties
@@ -13,8 +11,9 @@ from quorate.metadata.paxos import protocol
 from quorate.net.messages import PeerMessage
 from tests.guarantees.support.clusters import session_at
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import TaggedCluster
+from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session, command
+from tests.unit.small_cluster import Rule
 
 ABOUT_RINGS = (
     protocol.Prepare,
@@ -29,48 +28,24 @@ ABOUT_RINGS = (
 )
 """All that brings a ring. Gossip only says that there is a newer one."""
 
-Envelope = tuple[int, int, PeerMessage]
-"""(sender, receiver, message)"""
+
+def strict_cluster(size: int, strict: bool = True) -> MembershipCluster:
+    """A cluster whose default bucket is strict, so that W acknowledgements are W replicas."""
+    return MembershipCluster(size, defaults=replace(default_properties(size), strict=strict))
 
 
-class HoldingCluster(MembershipCluster):
-    """Its default bucket is strict, so that W acknowledgements are W replicas."""
-
-    def __init__(self, size: int, strict: bool = True) -> None:
-        self.held: list[Envelope] = []
-        self.holds: Callable[[int, int, PeerMessage], bool] = lambda sender, target, message: False
-        self.deaf: tuple[int, ...] = ()
-        """Members that no ring reaches, and that have no part in decisions."""
-        super().__init__(size, defaults=msgspec.structs.replace(default_properties(size), strict=strict))
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if isinstance(message, ABOUT_RINGS) and (sender in self.deaf or target in self.deaf):
-            return
-        if self.holds(sender, target, message):
-            self.held.append((sender, target, message))
-        else:
-            super().transmit(sender, target, message)
-
-    def hold(self, kind: type[Any] | tuple[type[Any], ...], milliseconds: float) -> None:
-        """Keep running, and hold back the messages of this kind."""
-        self.holds = lambda sender, target, message: isinstance(message, kind)
-        self.world.run(milliseconds)
-        self.holds = lambda sender, target, message: False
-
-    def release(self, chosen: Callable[[Envelope], bool] = lambda envelope: True) -> None:
-        """Deliver what was held and is `chosen`; the rest stays."""
-        going = [envelope for envelope in self.held if chosen(envelope)]
-        self.held = [envelope for envelope in self.held if not chosen(envelope)]
-        for envelope in going:
-            self.transmit(*envelope)
+def ring_messages_of(members: Container[int]) -> Rule:
+    """Select the messages through which these members learn of rings, or vote on them."""
+    return lambda sender, target, message: isinstance(message, ABOUT_RINGS) and (sender in members or target in members)
 
 
-class SlowLinks(TaggedCluster):
+class SlowLinks(RedisCluster):
     """Messages on the links in `held` wait there."""
 
     def __init__(self, conflicts: str) -> None:
         self.held: dict[tuple[int, int], list[PeerMessage]] = {}
         super().__init__(f"conflicts={conflicts}")
+        self.follow_tag()
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if (sender, target) in self.held:
@@ -108,23 +83,14 @@ EU, US = 1, 2
 DELAY_MS = 150
 
 
-class Regions(MembershipCluster):
-    """Odd nodes are in eu, and even ones in us. Nothing fails."""
-
-    call = TaggedCluster.call
-    between_regions_ms = DELAY_MS
-
-    def __init__(self) -> None:
-        places = {node: "eu" if node % 2 else "us" for node in range(1, 7)}
-        super().__init__(6, anti_entropy=True, regions=("eu", "us"), places=places)
-        self.world.run(5_000)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if sender % 2 == target % 2:
-            super().transmit(sender, target, message)
-        else:
-            self.world.at(self.between_regions_ms, lambda: MembershipCluster.transmit(self, sender, target, message))
+def between_regions(delay_ms: float) -> Rule:
+    """Postpone each message from an odd node to an even one, and back."""
+    return lambda sender, target, message: delay_ms * (sender % 2 != target % 2)
 
 
-class NearRegions(Regions):
-    between_regions_ms = 60
+def two_regions(delay_ms: float = DELAY_MS) -> RedisCluster:
+    """Odd nodes are in eu, and even ones in us. Messages between them take `delay_ms` more than the usual 40 ms."""
+    places = {node: "eu" if node % 2 else "us" for node in range(1, 7)}
+    cluster = RedisCluster(size=6, regions=("eu", "us"), places=places, postpones=between_regions(delay_ms))
+    cluster.world.run(2_000)
+    return cluster

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from tests.unit.cluster_client import server_of
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key
 from tests.unit.resp_session import Session, command
 
 WRITES = {
@@ -58,13 +58,14 @@ def serial_results(state: State, calls: list[Call]) -> Iterator[State]:
             yield from serial_results(after, [other for other in calls if other is not call])
 
 
-class JitteredCluster(TaggedCluster):
+class JitteredCluster(RedisCluster):
     """A healthy cluster. Each link keeps its messages in order, and delays them by up to 12 ms."""
 
     def __init__(self, conflicts: str, seed: int) -> None:
         self.random, self.races = Random(seed), 0
         self.free_ms: dict[tuple[int, int], float] = {}
         super().__init__(f"conflicts={conflicts}")
+        self.follow_tag()
         self.servers = {node: server_of(self, node) for node in self.nodes}
         for ports in self.ports.values():
             ports.skew_ms += self.random.randrange(3_000) * (seed % 2)

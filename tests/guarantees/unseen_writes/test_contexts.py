@@ -29,11 +29,11 @@ from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import client_context, context_of, without_unseen_rounds
 from tests.guarantees.support.clusters import configure
-from tests.guarantees.support.links import HoldingCluster
+from tests.guarantees.support.links import strict_cluster
 from tests.guarantees.support.traffic import SlowNetwork
 from tests.property.pure_replicas import PureReplicas
-from tests.unit.membership_cluster import KEYS
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.membership_cluster import KEYS, MembershipCluster
+from tests.unit.small_cluster import SmallCluster, messages_of
 
 # --- The context of a put covers its own value and what its writer had seen.
 
@@ -74,18 +74,17 @@ def test_endless_concurrent_writers_do_not_grow_the_record() -> None:
 # --- A context does not cover the second round of a put whose value its reader has not seen.
 
 
-def _race(source: str) -> tuple[HoldingCluster, Context]:
+def _race(source: str) -> tuple[MembershipCluster, Context]:
     """Also returns the context of a client that has seen only `fast`. Since then, `slow` has replaced that."""
-    cluster = HoldingCluster(3)
+    cluster = strict_cluster(3)
     cluster.put(1, b"k", b"before", w=3)
     answers: list[Any] = []
     cluster.holds = lambda sender, target, message: isinstance(message, (Write, Conflict))
     for node, value in ((2, b"slow"), (1, b"fast")):
         cluster.nodes[node].put(PutRequest(b"b", b"k", value), answers.append)
         cluster.world.run(2)
-    cluster.held = [envelope for envelope in cluster.held if envelope[1] != 3]
-    cluster.holds = lambda sender, target, message: False
-    cluster.release()
+    cluster.held_back = [envelope for envelope in cluster.held_back if envelope[1] != 3]
+    cluster.release_held()
     cluster.holds = lambda sender, target, message: target == 2 and isinstance(message, (Write, Conflict))
     cluster.world.run(10)
     (fast,) = answers
@@ -93,10 +92,9 @@ def _race(source: str) -> tuple[HoldingCluster, Context]:
     assert isinstance(read, GetResult) and [sibling.value for sibling in read.siblings] == [b"fast"]
     page = cluster.call(lambda reply: cluster.nodes[1].keys(KeysRequest(b"b", values=True), reply))
     context = {"put": fast.context, "get": read.context, "range": page.results[0].context}[source]
-    cluster.holds = lambda sender, target, message: False
-    cluster.release(lambda envelope: isinstance(envelope[2], Conflict))
+    cluster.release_held(messages_of(Conflict))
     cluster.world.run(10)
-    cluster.release()
+    cluster.release_held()
     cluster.world.run(100)
     assert isinstance(answers[1], PutResult) and cluster.values(3, b"k", r=3) == [b"slow"]
     return cluster, decode_context(encode_context(context))

@@ -14,9 +14,10 @@ from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import configure
 from tests.guarantees.support.commands import adding, always_writable, convert, shown
-from tests.guarantees.support.links import HoldingCluster
+from tests.guarantees.support.links import strict_cluster
 from tests.planted_bugs import caught
-from tests.unit.redis_cluster import TaggedCluster, on_numbered_key
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 
 # --- A context from before the change is exact, or it is refused.
 
@@ -37,16 +38,16 @@ REWRITES = {
 }
 
 
-def call(cluster: TaggedCluster, lines: str, node: int = 0, key: int = 0):
+def call(cluster: RedisCluster, lines: str, node: int = 0, key: int = 0):
     return cluster.call(node or cluster.first, on_numbered_key(key, lines))
 
 
-def context_after(cluster: TaggedCluster, lines: str, key: int = 0) -> str:
+def context_after(cluster: RedisCluster, lines: str, key: int = 0) -> str:
     assert not isinstance(call(cluster, lines, key=key), Exception)
     return call(cluster, "KV.GET @", key=key)[0].decode()
 
 
-def context_before_register(cluster: TaggedCluster, conflicts: str, before: str, after: str) -> str:
+def context_before_register(cluster: RedisCluster, conflicts: str, before: str, after: str) -> str:
     """The key gets `after` as a register, and its bucket then has `conflicts` again."""
     context = context_after(cluster, before)
     convert(cluster, "none")
@@ -55,7 +56,7 @@ def context_before_register(cluster: TaggedCluster, conflicts: str, before: str,
     return context
 
 
-def at_lone_fallback(cluster: TaggedCluster, write: str):
+def at_lone_fallback(cluster: RedisCluster, write: str):
     cluster.part(cluster.fallback)
     cluster.world.run(3_000)
     reply = call(cluster, write, cluster.fallback)
@@ -64,17 +65,17 @@ def at_lone_fallback(cluster: TaggedCluster, write: str):
     return reply
 
 
-def contexts_of_all_kinds(cluster: TaggedCluster) -> list[str]:
+def contexts_of_all_kinds(cluster: RedisCluster) -> list[str]:
     """Create one key for each of `REWRITES`, and read it."""
     return [context_after(cluster, before, key) for key, (before, _, _) in enumerate(REWRITES.values())]
 
 
-def rewrite_all_kinds(cluster: TaggedCluster, only_last_command: bool = False) -> None:
+def rewrite_all_kinds(cluster: RedisCluster, only_last_command: bool = False) -> None:
     for key, (_, after, _) in enumerate(REWRITES.values()):
         call(cluster, after.split("; ")[-1] if only_last_command else after, key=key)
 
 
-def assert_all_refused(cluster: TaggedCluster, write: str, contexts: list[str], but: str = "") -> None:
+def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], but: str = "") -> None:
     for key, (kind, (_, _, read)) in enumerate(REWRITES.items()):
         before = shown(cluster, read, key)
         for node in cluster.nodes if kind != but else ():
@@ -85,7 +86,7 @@ def assert_all_refused(cluster: TaggedCluster, write: str, contexts: list[str], 
 @pytest.mark.extended
 @always_writable
 def test_a_registers_context_is_refused_once_the_key_has_changed(conflicts: str) -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     rewrite_all_kinds(cluster)
     convert(cluster, conflicts)
@@ -106,7 +107,7 @@ def test_a_context_that_outlives_its_register_is_caught() -> None:
 @pytest.mark.extended
 @always_writable
 def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, conflicts)
     for key, kind in enumerate(REWRITES):
@@ -116,7 +117,7 @@ def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -
 
 @always_writable
 def test_a_fallback_refuses_a_registers_context(conflicts: str) -> None:
-    cluster = TaggedCluster("conflicts=none w=2")
+    cluster = tagged_cluster("conflicts=none w=2")
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "DEL @; INCRBY @ 3")
     convert(cluster, conflicts)
@@ -127,7 +128,7 @@ def test_a_fallback_refuses_a_registers_context(conflicts: str) -> None:
 @pytest.mark.extended
 @always_writable
 def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, "none")
     rewrite_all_kinds(cluster)
@@ -142,7 +143,7 @@ def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str)
 @pytest.mark.parametrize("kind", ["counter", "sketch", "rounded score"])
 @pytest.mark.parametrize("fault", ["", "kill", "wipe"])
 def test_a_fallback_refuses_a_context_from_before_the_key_was_a_register(conflicts: str, kind: str, fault: str) -> None:
-    (before, after, read), cluster = REWRITES[kind], TaggedCluster(f"conflicts={conflicts}")
+    (before, after, read), cluster = REWRITES[kind], tagged_cluster(f"conflicts={conflicts}")
     context = context_before_register(cluster, conflicts, before, after)
     value = shown(cluster, read)
     if fault:
@@ -156,7 +157,7 @@ def test_a_fallback_refuses_a_context_from_before_the_key_was_a_register(conflic
 @pytest.mark.extended
 @always_writable
 def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_register(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_before_register(cluster, conflicts, "INCRBY @ 5", "INCRBY @ 3")
     cluster.wipe(cluster.second)
     cluster.come_back(cluster.second)
@@ -168,7 +169,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_register(conf
 
 
 def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
@@ -178,7 +179,7 @@ def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
 @pytest.mark.extended
 @always_writable
 def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str) -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     call(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
     cluster.world.run(CLOCK_SKEW_MAX_MS + 1_000)
@@ -193,7 +194,7 @@ def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str)
 def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_none(
     conflicts: str, add: str, read: str
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, add.format(1))
     call(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
     convert(cluster, "none")
@@ -211,7 +212,7 @@ def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_no
 def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_see(
     conflicts: str, members: int, repeats_reset: bool
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     first = context_after(cluster, "HINCRBY @ n 1000")
     call(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
     second = context_after(cluster, "EXISTS @")
@@ -229,7 +230,7 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
 @pytest.mark.extended
 @always_writable
 def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     context = context_after(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
     call(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
@@ -238,14 +239,14 @@ def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
 
 @always_writable
 def test_a_copied_hyperloglog_sketch_is_not_mistaken_for_the_sketch_of_a_register(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
     assert shown(cluster, "PFCOUNT @") == 1
 
 
 def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> None:
-    cluster, answers = TaggedCluster(), []
+    cluster, answers = tagged_cluster(), []
     request = PutRequest(b"b", b"{k}0", delete=True, context=EMPTY_CONTEXT, condition=IF_UNCHANGED)
     for remaining_ms in (500, 0):
         cluster.nodes[cluster.first].coordinator.put(request, answers.append, remaining_ms)
@@ -255,11 +256,11 @@ def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> N
 # --- Nodes merge by the bucket's present setting.
 
 
-def set_conflicts(cluster: HoldingCluster, conflicts: str) -> None:
+def set_conflicts(cluster: MembershipCluster, conflicts: str) -> None:
     configure(cluster, conflicts=conflicts)
 
 
-def put_beside(cluster: HoldingCluster, node: int, value: bytes, **more: Any) -> None:
+def put_beside(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:
     """Put a value with the empty context, which replaces nothing."""
     assert isinstance(cluster.put(node, b"k", value, context=EMPTY_CONTEXT, **more), PutResult)
 
@@ -267,7 +268,7 @@ def put_beside(cluster: HoldingCluster, node: int, value: bytes, **more: Any) ->
 @pytest.mark.parametrize("here", [False, True])
 def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     """`here`: its holder has become a replica meanwhile, and merges it into its own record."""
-    cluster = HoldingCluster(5, strict=False)
+    cluster = strict_cluster(5, strict=False)
     set_conflicts(cluster, "lww")
     write_replicas, fallbacks = cluster.preference_list(b"k")
     home, holder = write_replicas[2], fallbacks[0]
@@ -304,7 +305,7 @@ def test_a_hint_that_merges_by_the_old_setting_is_caught() -> None:
 
 def test_a_value_that_lost_to_the_last_write_does_not_return() -> None:
     """The bucket kept siblings, then only the last write, and then siblings again."""
-    cluster = HoldingCluster(3)
+    cluster = strict_cluster(3)
     put_beside(cluster, 1, b"first")
     put_beside(cluster, 2, b"second")
     assert cluster.values(3, b"k") == [b"first", b"second"]

@@ -15,29 +15,27 @@ from quorate.data.database import Database
 from quorate.data.session import Operation, Session
 from quorate.values.elements.elements import HASH
 from tests.guarantees.support.commands import always_writable, code_or_value, every_kind
-from tests.guarantees.support.links import NearRegions
-from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race
+from tests.guarantees.support.links import two_regions
+from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
 
 # --- COPY.
 
 
-class SlowLink(TaggedCluster):
-    """The first replica gets the writes of the second late."""
-
-    first = second = 0
-
-    def one_way_ms(self, one: int, other: int) -> float:
-        return 6 if (one, other) == (self.second, self.first) else super().one_way_ms(one, other)
+def with_slow_link(*properties: str) -> RedisCluster:
+    """A cluster whose first replica gets the writes of the second late."""
+    cluster = tagged_cluster(*properties)
+    cluster.link_ms[cluster.second, cluster.first] = 6
+    return cluster
 
 
 def fields(count: int) -> str:
     return "HSET @a n 10" + "".join(f" f{number} x" for number in range(count - 1))
 
 
-def outcomes(cluster: TaggedCluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
+def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
     """The replies of `COPY @a @` and `other`, and of a later `read`, at each distance between the two."""
     found = set()
-    delays_ms = range(28 if isinstance(cluster, SlowLink) else 16)
+    delays_ms = range(28 if cluster.link_ms else 16)
     for number, (delay_ms, node) in enumerate(product(delays_ms, (cluster.second, cluster.fallback))):
         cluster.call(cluster.first, on_numbered_key(number, creation))
         sent = (
@@ -65,7 +63,7 @@ def outcomes(cluster: TaggedCluster, creation: str, other: str, read: str) -> se
 def test_only_one_of_two_concurrent_copies_succeeds(
     conflicts: str, creation: str, read: str, first: object, second: object
 ) -> None:
-    assert outcomes(TaggedCluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
+    assert outcomes(tagged_cluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
         (1, 0, first),
         (0, 1, second),
     }
@@ -74,7 +72,7 @@ def test_only_one_of_two_concurrent_copies_succeeds(
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 300])
 def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
-    assert outcomes(TaggedCluster(), fields(count), "HINCRBY @ n 5", "HGET @ n") == {(1, 15, b"15"), (0, 5, b"5")}
+    assert outcomes(tagged_cluster(), fields(count), "HINCRBY @ n 5", "HGET @ n") == {(1, 15, b"15"), (0, 5, b"5")}
 
 
 @pytest.mark.extended
@@ -85,14 +83,14 @@ def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
     ids=["string", "after a delete", "hash", "long"],
 )
 def test_a_copy_command_loses_to_a_concurrent_put_at_another_replica(conflicts: str, creation: str) -> None:
-    found = outcomes(SlowLink(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
+    found = outcomes(with_slow_link(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
 
 
 @pytest.mark.extended
 @always_writable
 def test_a_large_copy_loses_to_a_put_at_another_replica(conflicts: str) -> None:
-    cluster, replies = SlowLink(f"conflicts={conflicts}"), set()
+    cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     for number in range(56, 72):
         copy = (0, cluster.first, on_numbered_key(0, "COPY @a ") + on_numbered_key(number, "@"))
@@ -105,7 +103,7 @@ def test_a_large_copy_loses_to_a_put_at_another_replica(conflicts: str) -> None:
 @always_writable
 @pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(300)], ids=["string", "hash", "long"])
 def test_a_copy_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, creation: str) -> None:
-    cluster = SlowLink(f"conflicts={conflicts}")
+    cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms = -3_000
     found = outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
@@ -114,7 +112,7 @@ def test_a_copy_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, cr
 @pytest.mark.slow
 @always_writable
 def test_a_large_copy_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
-    cluster, replies = SlowLink(f"conflicts={conflicts}"), set()
+    cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     cluster.ports[cluster.first].skew_ms = 3_000
     for number in range(56, 80):
@@ -127,7 +125,7 @@ def test_a_large_copy_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(("count", "delays_ms"), [(1_100, range(4)), (2, range(14, 24))])
 def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(count: int, delays_ms: range) -> None:
-    cluster, found = TaggedCluster(), set()
+    cluster, found = tagged_cluster(), set()
     cluster.call(
         cluster.first, on_numbered_key(0, fields(1_100) + "; " + fields(count).replace("@a", "@b").replace(" f", " g"))
     )
@@ -146,7 +144,7 @@ def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(cou
 @always_writable
 @pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(1_100)], ids=["string", "hash", "large"])
 def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
-    cluster = SlowLink(f"conflicts={conflicts}")
+    cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     for number, (node, delete) in enumerate(product(cluster.nodes, ("DEL", "KV.DEL")), 1):
         cluster.world.run(3_000)
@@ -159,7 +157,7 @@ def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(con
 
 @pytest.mark.extended
 def test_a_copied_key_survives_an_earlier_delete_that_is_still_in_another_region() -> None:
-    cluster: Any = NearRegions()
+    cluster = two_regions(delay_ms=60)
     cluster.call(1, "KV.BUCKET b conflicts=lww; wait 2000")
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500; SET @ old; DEL @"))
     assert cluster.call(2, on_numbered_key(0, "COPY @a @")) == 1
@@ -167,7 +165,7 @@ def test_a_copied_key_survives_an_earlier_delete_that_is_still_in_another_region
 
 
 def test_a_copy_succeeds_without_a_replica_that_does_not_answer() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @a x"))
     cluster.muted = {cluster.second}
     assert cluster.call(cluster.first, on_numbered_key(0, "COPY @a @")) == 1
@@ -181,7 +179,7 @@ def test_a_copy_succeeds_without_a_replica_that_does_not_answer() -> None:
 def test_a_copied_key_survives_the_recent_expiry_of_the_targets_old_value(
     conflicts: str, old: str, creation: str, read: str
 ) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts} ttl=300")
+    cluster = tagged_cluster(f"conflicts={conflicts} ttl=300")
     for number, (lifetime, ttl_s) in enumerate([("EXISTS @a", 300), ("EXPIRE @a 100", 100), ("PERSIST @a", -1)]):
         cluster.call(cluster.first, on_numbered_key(number, f"{creation}; {lifetime}; {old}; wait 40"))
         lines = ("COPY @a @", read, "TTL @")
@@ -189,7 +187,7 @@ def test_a_copied_key_survives_the_recent_expiry_of_the_targets_old_value(
 
 
 def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
-    cluster, saved = TaggedCluster("conflicts=lww"), dict[str, object]()
+    cluster, saved = tagged_cluster("conflicts=lww"), dict[str, object]()
     for number, content_type in ((cluster.first, "text/csv"), (cluster.second, "text/plain")):
         ports = cluster.ports[number]
         session = Session(Database(cluster.nodes[number], ports, ports, lambda: 0.5))
@@ -201,7 +199,7 @@ def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
 
 
 def test_a_copy_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     apart(cluster, [("HSET @a n 10", "HINCRBY @ n 5", "COPY @a @"), ("SET @a x EX 100", "SET @ mine", "COPY @a @")])
     assert cluster.call(cluster.first, on_numbered_key(0, "HGET @ n")) == b"15"
     assert {row[0] for row in cluster.call(cluster.first, on_numbered_key(1, "KV.GET @"))[1]} == {b"x", b"mine"}
@@ -209,9 +207,9 @@ def test_a_copy_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
 
 @pytest.mark.extended
 def test_a_copy_keeps_the_string_of_another_region_and_its_lifetime() -> None:
-    cluster: Any = NearRegions()
+    cluster = two_regions(delay_ms=60)
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500"))
-    TaggedCluster.part(cluster, 2, 4, 6)
+    cluster.part(2, 4, 6)
     cluster.call(1, on_numbered_key(0, "SET @ mine; wait 1000"))
     assert cluster.call(2, on_numbered_key(0, "EXPIRE @a 20; COPY @a @")) == 1
     cluster.heal()
@@ -222,7 +220,7 @@ def test_a_copy_keeps_the_string_of_another_region_and_its_lifetime() -> None:
 # --- The dashboard's editor.
 
 
-def begin(cluster: TaggedCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]) -> list[Any]:
+def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]) -> list[Any]:
     """The list gets the result of the edit."""
     ports, results = cluster.ports[node], list[Any]()
     session = Session(Database(cluster.nodes[node], ports, ports, lambda: 0.5))
@@ -230,7 +228,7 @@ def begin(cluster: TaggedCluster, node: int, delay_ms: int, edit: Callable[[Sess
     return results
 
 
-def saving(cluster: TaggedCluster, number: int, value: bytes) -> Callable[[Session], Operation[bool]]:
+def saving(cluster: RedisCluster, number: int, value: bytes) -> Callable[[Session], Operation[bool]]:
     """Reads the key now."""
     key = b"{k}%d" % number
     seen = cluster.get(cluster.first, key).context
@@ -247,7 +245,7 @@ def saving(cluster: TaggedCluster, number: int, value: bytes) -> Callable[[Sessi
 def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
     creation: str, write: str, saved: bytes | None, refused: bytes | None, skew_ms: int
 ) -> None:
-    cluster, found = SlowLink("conflicts=lww"), set()
+    cluster, found = with_slow_link("conflicts=lww"), set()
     cluster.ports[cluster.second].skew_ms = skew_ms
     for number in range(32):
         cluster.call(cluster.first, on_numbered_key(number, creation + "; wait 50"))
@@ -258,7 +256,7 @@ def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
 
 
 def test_one_of_two_concurrently_saved_strings_is_written_with_its_type_and_ttl() -> None:
-    cluster, found = TaggedCluster("conflicts=lww"), set()
+    cluster, found = tagged_cluster("conflicts=lww"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))
         edits = saving(cluster, number, b"a"), saving(cluster, number, b"b")
@@ -271,7 +269,7 @@ def test_one_of_two_concurrently_saved_strings_is_written_with_its_type_and_ttl(
 
 
 def test_the_console_does_not_save_a_string_without_a_majority() -> None:
-    cluster = TaggedCluster("conflicts=lww")
+    cluster = tagged_cluster("conflicts=lww")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ old"))
     edit = saving(cluster, 0, b"new")
     cluster.part(cluster.first, cluster.fallback)
@@ -289,7 +287,7 @@ def test_the_console_does_not_save_a_string_without_a_majority() -> None:
 def test_a_console_field_edit_is_ordered_before_a_racing_write_or_is_refused(
     write: str, saved: bytes | None, refused: bytes | None, more: int
 ) -> None:
-    cluster, found = TaggedCluster(), set()
+    cluster, found = tagged_cluster(), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, "HSET @ f 1" + "".join(f" {one} x" for one in range(more))))
         key = (b"b", b"{k}%d" % number)
@@ -315,7 +313,7 @@ def adding_member(number: int, kind: Any, name: str, exists: bool) -> Callable[[
 def test_adding_a_member_in_the_console_does_not_revive_a_deleted_key(
     conflicts: str, removal: str, kind: str, more: int
 ) -> None:
-    cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
+    cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(24):
         cluster.call(
             cluster.first, on_numbered_key(number, ADDITIONS[kind] + "".join(f" {one}" for one in range(more)))
@@ -329,7 +327,7 @@ def test_adding_a_member_in_the_console_does_not_revive_a_deleted_key(
 @every_kind
 @pytest.mark.parametrize("kind", ADDITIONS)
 def test_only_one_of_two_editors_creates_a_key(conflicts: str, kind: str) -> None:
-    cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
+    cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(12):
         one = begin(cluster, cluster.first, 6, adding_member(number, kind, "a", exists=False))
         other = begin(cluster, cluster.second, number, adding_member(number, kind, "b", exists=False))

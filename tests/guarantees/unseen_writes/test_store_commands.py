@@ -18,9 +18,9 @@ from quorate.values.pages.adoption import is_builder
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import session_at
 from tests.guarantees.support.commands import always_writable
-from tests.guarantees.support.links import NearRegions
+from tests.guarantees.support.links import two_regions
 from tests.unit import resp_session
-from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race
+from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
 
 SETS = "SADD @ a b c; SADD @d b e"
 SCORES = "ZADD @ 10 m 20 k; ZADD @d 1 m 2 n"
@@ -83,7 +83,7 @@ def filled(creation: str, count: int) -> str:
     [("siblings", 0), ("lww", 0), ("siblings", 300)],
 )
 def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
-    cluster, number, wrong = TaggedCluster(f"conflicts={conflicts}"), 0, []
+    cluster, number, wrong = tagged_cluster(f"conflicts={conflicts}"), 0, []
     for creation, store, write, right in MERGING + ORDERED:
         for delay_ms in (4, 6) if more else range(1, 9):
             number += 1
@@ -113,7 +113,7 @@ def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more
 def test_store_commands_on_one_key_run_one_after_the_other(
     conflicts: str, one: str, other: str, right: set[Any]
 ) -> None:
-    cluster, found = TaggedCluster(f"conflicts={conflicts}"), set()
+    cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, SCORES))
         sent = (
@@ -127,7 +127,7 @@ def test_store_commands_on_one_key_run_one_after_the_other(
 class Stalled:
     """A store at the node `second`, whose first write waits until `resume`."""
 
-    def __init__(self, cluster: TaggedCluster, line: str) -> None:
+    def __init__(self, cluster: RedisCluster, line: str) -> None:
         self._cluster, self._node, self._held = cluster, cluster.nodes[cluster.second], list[Any]()
         ports, store = cluster.ports[cluster.second], cast(Any, self)
         self._session = resp_session.Session(server=RespServer(store, ports, ports))
@@ -165,7 +165,7 @@ class Stalled:
     ],
 )
 def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: str, other: str, right: object) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, slow)
     reply = cluster.call(cluster.fallback, on_numbered_key(0, other))
@@ -173,7 +173,7 @@ def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: s
 
 
 def test_a_late_replacement_waits_for_the_store_command_that_holds_the_lock() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     replacement = Stalled(cluster, "ZUNIONSTORE @ 2 @ @")
     removal = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -182,7 +182,7 @@ def test_a_late_replacement_waits_for_the_store_command_that_holds_the_lock() ->
 
 
 def test_a_store_command_keeps_its_lock_during_its_write() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.world.run(move_locks.HOLD_MS)
@@ -192,7 +192,7 @@ def test_a_store_command_keeps_its_lock_during_its_write() -> None:
 
 
 def test_a_slow_store_command_finishes_despite_other_writes() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
     assert cluster.call(cluster.fallback, on_numbered_key(0, "wait 1500; ZINCRBY @ 1 k; ZREM @ x; EXPIRE @ 100")) == 1
@@ -200,7 +200,7 @@ def test_a_slow_store_command_finishes_despite_other_writes() -> None:
 
 
 def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.part(cluster.first)
@@ -212,7 +212,7 @@ def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowled
 
 @pytest.mark.slow
 def test_many_store_commands_on_one_key_all_finish() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
     clients = [resp_session.Session(server=server) for server in servers for _ in range(40)]
@@ -227,7 +227,7 @@ def test_many_store_commands_on_one_key_all_finish() -> None:
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("creation", ["ZADD @d 0 m", "ZADD @d 0 m; ZADD @ 1 m; EXPIRE @ 100"])
 def test_a_store_command_with_an_empty_result_keeps_the_ttl_of_the_next_value(ttl_s: int, creation: str) -> None:
-    cluster, found = TaggedCluster(f"ttl={ttl_s}"), set()
+    cluster, found = tagged_cluster(f"ttl={ttl_s}"), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, creation))
         storer = session_at(cluster, 1)
@@ -241,7 +241,7 @@ def test_a_store_command_with_an_empty_result_keeps_the_ttl_of_the_next_value(tt
 
 @pytest.mark.parametrize("ttl_s", [0, 300])
 def test_a_store_command_that_finds_no_key_keeps_the_ttl_of_a_new_string(ttl_s: int) -> None:
-    cluster = TaggedCluster(f"ttl={ttl_s}")
+    cluster = tagged_cluster(f"ttl={ttl_s}")
     for number in range(16):
         store, put = on_numbered_key(number, "SUNIONSTORE @ @ @d"), on_numbered_key(number, "SET @ a EX 700")
         race(cluster, (3, cluster.second, store), (number, cluster.first, put))
@@ -251,7 +251,7 @@ def test_a_store_command_that_finds_no_key_keeps_the_ttl_of_a_new_string(ttl_s: 
 @pytest.mark.slow
 @pytest.mark.parametrize("more", [0, 300])
 def test_a_store_command_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     apart(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
     found = [(held(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
     assert [(result, case) for result, case in found if result not in case[3]] == []
@@ -259,7 +259,7 @@ def test_a_store_command_keeps_the_writes_of_the_other_side_of_a_partition(more:
 
 @pytest.mark.extended
 def test_a_store_command_keeps_the_writes_of_another_region() -> None:
-    cluster: Any = NearRegions()
+    cluster = two_regions(delay_ms=60)
     for number, (creation, store, write, right) in enumerate(MERGING):
         cluster.call(1, on_numbered_key(number, creation + "; wait 200"))
         race(cluster, (0, 1, on_numbered_key(number, write)), (20, 2, on_numbered_key(number, store)))
@@ -270,11 +270,11 @@ def test_a_store_command_keeps_the_writes_of_another_region() -> None:
 
 @pytest.mark.extended
 def test_a_store_command_needs_no_other_region() -> None:
-    cluster: Any = NearRegions()
+    cluster = two_regions(delay_ms=60)
     for number, (creation, _, _, _) in enumerate(MERGING):
         cluster.call(1, on_numbered_key(number, creation))
     cluster.world.run(500)
-    TaggedCluster.part(cluster, 2, 4, 6)
+    cluster.part(2, 4, 6)
     for number, (_, store, _, _) in enumerate(MERGING):
         assert isinstance(cluster.call(2, on_numbered_key(number, store)), int), store
 
@@ -301,7 +301,7 @@ STORES = [
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("lifetime", ["", "; EXPIRE @ 100", "; PERSIST @"])
 def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key(ttl_s: int, lifetime: str) -> None:
-    cluster = TaggedCluster(f"ttl={ttl_s}")
+    cluster = tagged_cluster(f"ttl={ttl_s}")
     for number, (creation, _) in enumerate(STORES):
         cluster.call(cluster.first, on_numbered_key(number, creation + lifetime))
     cluster.world.run(10_000)
@@ -318,7 +318,7 @@ def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key
 
 @pytest.mark.extended
 def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() -> None:
-    cluster, found = TaggedCluster(), set()
+    cluster, found = tagged_cluster(), set()
     for number in range(1, 20):
         cluster.call(cluster.first, on_numbered_key(number, f"{SETS}; PEXPIRE @ {number}"))
         reply = cluster.call(cluster.second, on_numbered_key(number, "SUNIONSTORE @ @ @d; wait 50"))
@@ -328,7 +328,7 @@ def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() 
 
 @pytest.mark.extended
 def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for number in range(1, 9):
         cluster.call(cluster.first, on_numbered_key(number, "PFADD @ a b c; PFADD @d e"))
         race(
@@ -346,7 +346,7 @@ def test_a_store_command_that_is_too_large_for_one_edit_restarts(
     store: str, kept: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(in_place, "ELEMENTS_MAX", 1)
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for number in range(3, 6):
         cluster.call(cluster.first, on_numbered_key(number, filled(SCORES, 200)))
         sent = (
@@ -359,7 +359,7 @@ def test_a_store_command_that_is_too_large_for_one_edit_restarts(
 
 @pytest.mark.extended
 def test_a_restarted_store_command_does_not_grow_the_version_vector() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     store = on_numbered_key(0, "ZUNIONSTORE @ 1 @")  # It changes the type, so it replaces the key.
     for delay_ms in range(1, 9):
         cluster.call(cluster.first, on_numbered_key(0, "DEL @; SADD @ a b"))
@@ -384,7 +384,7 @@ def test_a_restarted_store_command_does_not_grow_the_version_vector() -> None:
 def test_a_store_command_can_combine_a_conflicts_none_key_with_an_always_writable_key(
     members: int, creation: str, store: str, write: str, read: str, right: object
 ) -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     is_sorted = creation.startswith("Z")
     bootstrap = " ".join(f"0 {number}" if is_sorted else str(number) for number in range(members))
     cluster.call(cluster.first, f"{creation[:4]} day:k {bootstrap}")
@@ -399,7 +399,7 @@ def test_a_store_command_can_combine_a_conflicts_none_key_with_an_always_writabl
 
 
 def test_zunionstore_applies_its_weight_to_a_key_that_is_written_continuously() -> None:
-    cluster, count = TaggedCluster(), 0
+    cluster, count = tagged_cluster(), 0
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     writer, storer = [session_at(cluster, node) for node in (cluster.first, cluster.second)]
     storer.connection.data_received(resp_session.command(*on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5").split()))
@@ -425,7 +425,7 @@ def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
 @pytest.mark.parametrize("more", [0, 300])
 @pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
 def test_a_store_command_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
-    cluster = TaggedCluster("ttl=300")
+    cluster = tagged_cluster("ttl=300")
     apart(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
     cluster.world.run(20_000)
     assert cluster.call(cluster.first, on_numbered_key(0, "ZSCORE @ k")) == (b"110" if store == HALVE else b"120")

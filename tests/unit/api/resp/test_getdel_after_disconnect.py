@@ -7,7 +7,7 @@ import pytest
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.node.available.leases.messages import TakePrepareReply
 from quorate.values.requests import ForwardPut
-from tests.unit.redis_cluster import TaggedCluster, flat, hold_back, on_key, send
+from tests.unit.redis_cluster import RedisCluster, flat, hold_back, on_key, send, tagged_cluster
 from tests.unit.resp_session import Session
 from tests.unit.takes import TAKES, faults_of, left_in_doubt
 
@@ -17,7 +17,7 @@ def time_out(client: Session) -> None:
     client.connection.eof_received()
 
 
-def until_ended(cluster: TaggedCluster, client: Session) -> None:
+def until_ended(cluster: RedisCluster, client: Session) -> None:
     cluster.run_until(lambda: not client.server.pops_in_flight, "the command ends")
     for node in cluster.nodes.values():
         assert not node.coordinator.leases.origin_nodes._clients
@@ -28,7 +28,7 @@ def until_ended(cluster: TaggedCluster, client: Session) -> None:
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("was_deleted", [False, True])
 def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, take, wanted, was_deleted) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     if was_deleted:
         cluster.call(cluster.first, on_key("SET @ old; FLUSHALL; wait 3000; PING"))
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
@@ -43,7 +43,7 @@ def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, ta
 
 
 def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
@@ -55,7 +55,7 @@ def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
 
 
 def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_client() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     hold_back(cluster, cluster.fallback, TakePrepareReply)
     client = send(cluster, cluster.fallback, on_key("GETDEL @"))
@@ -70,7 +70,7 @@ def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_cl
 
 
 def test_a_half_closed_client_gets_the_value_of_a_getdel_whose_outcome_was_unknown() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     time_out(client)
@@ -81,7 +81,7 @@ def test_a_half_closed_client_gets_the_value_of_a_getdel_whose_outcome_was_unkno
 
 
 def test_a_getdel_whose_client_disconnects_while_it_waits_removes_nothing() -> None:
-    cluster = TaggedCluster("conflicts=none")
+    cluster = tagged_cluster("conflicts=none")
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     let_go = hold_back(cluster, cluster.fallback, ForwardGet)
     client = send(cluster, cluster.fallback, on_key("GETDEL @"))
@@ -97,7 +97,7 @@ def test_a_getdel_whose_client_disconnects_while_it_waits_removes_nothing() -> N
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("fault", ["coordinator stalls", "coordinator dies"])
 def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, origin, fault) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     node = getattr(cluster, origin)
     begin, end = faults_of(cluster, node)[fault]
     transmit = cluster.transmit
@@ -119,7 +119,7 @@ def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, orig
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("creation", ["INCRBY @ 5", "SET @ 2; INCRBY @ 3"])
 def test_a_delete_with_a_context_can_be_repeated_anywhere_and_keeps_later_increments(conflicts, creation) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     context, rows = cluster.call(cluster.first, on_key(f"{creation}; KV.GET @"))
     for count, node in enumerate(2 * list(cluster.nodes), 1):
         assert isinstance(cluster.call(node, on_key(f"INCR @; KV.DEL @ CTX {context.decode()}")), bytes)

@@ -18,14 +18,23 @@ from quorate.node.available.leases.messages import LeaseEnd
 from quorate.node.common.parts.messages import FarWrite
 from quorate.values.requests import ForwardPut
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import EU, US, Regions, TaggedCluster, hold_back, on_key, send
+from tests.unit.redis_cluster import (
+    EU,
+    US,
+    RedisCluster,
+    Regions,
+    hold_back,
+    on_key,
+    send,
+    tagged_cluster,
+)
 from tests.unit.resp_session import Session
 from tests.unit.takes import faults_of
 
 POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
 
 
-def leave_during(cluster: TaggedCluster, node: int, take: str) -> Session:
+def leave_during(cluster: RedisCluster, node: int, take: str) -> Session:
     """Returns when the pop is stored, and its client has closed the connection."""
     cluster.sent.clear()
     client = send(cluster, node, on_key(take))
@@ -36,7 +45,7 @@ def leave_during(cluster: TaggedCluster, node: int, take: str) -> Session:
     return client
 
 
-def size_after(cluster: TaggedCluster, client: Session, size: str) -> Any:
+def size_after(cluster: RedisCluster, client: Session, size: str) -> Any:
     cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
     return cluster.call(cluster.second, on_key(f"wait 3000; {size}"))
 
@@ -46,7 +55,7 @@ def size_after(cluster: TaggedCluster, client: Session, size: str) -> Any:
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
 def test_the_element_is_put_back_whenever_the_fault_begins(add, member, take, size, origin, strict, count) -> None:
-    cluster = TaggedCluster(f"strict={strict}")
+    cluster = tagged_cluster(f"strict={strict}")
     node = getattr(cluster, origin)
     members = " ".join(member.format(f"job{number}") for number in range(count))
     cluster.call(node, on_key(f"{add} {members}; EXPIRE @ 5000; wait 10; PING"))
@@ -68,7 +77,7 @@ def test_the_element_is_put_back_whenever_the_fault_begins(add, member, take, si
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("delay_ms", range(6))
 def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = leave_during(cluster, cluster.second, "SPOP @")
     cluster.world.run(delay_ms)
@@ -79,14 +88,14 @@ def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> N
     assert size_after(cluster, client, "SCARD @") == 1
 
 
-def outside_its_region() -> tuple[TaggedCluster, int]:
+def outside_its_region() -> tuple[RedisCluster, int]:
     cluster = Regions("regions=eu")
     cluster.until_steady()
     return cluster, US[0]
 
 
-def without_a_replica() -> tuple[TaggedCluster, int]:
-    cluster = TaggedCluster("strict=true")
+def without_a_replica() -> tuple[RedisCluster, int]:
+    cluster = tagged_cluster("strict=true")
     return cluster, cluster.fallback
 
 
@@ -125,7 +134,7 @@ def test_a_node_that_cannot_store_the_key_retries_the_put_back_with_the_same_ver
     ],
 )
 def test_a_write_between_a_pop_and_its_put_back_survives(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
-    cluster = TaggedCluster("strict=true")
+    cluster = tagged_cluster("strict=true")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job; EXPIRE @ 5000; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
@@ -140,7 +149,7 @@ def test_a_write_between_a_pop_and_its_put_back_survives(origin: str, meanwhile:
 @pytest.mark.parametrize("lifetime", ["PING", "EXPIRE @ 5000"])
 @pytest.mark.parametrize(("then", "wanted"), [("PING", [b"job"]), ("ZADD @ 3 new", [b"job", b"new"])])
 def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, then, wanted) -> None:
-    cluster = TaggedCluster("strict=true")
+    cluster = tagged_cluster("strict=true")
     node = getattr(cluster, origin)
     cluster.call(node, on_key(f"ZADD @ 1 job 2 expired; {lifetime}; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
@@ -154,7 +163,7 @@ def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, 
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("meanwhile", ["PING", "ZADD @ 3 new"])
 def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwhile: str) -> None:
-    cluster = TaggedCluster("strict=true ttl=10")
+    cluster = tagged_cluster("strict=true ttl=10")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job 2 expired; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
@@ -181,7 +190,7 @@ def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwh
 )
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add, take, is_deleted) -> None:
-    cluster = TaggedCluster(properties)
+    cluster = tagged_cluster(properties)
     node, transmit = cluster.fallback, cluster.transmit
     delete = partial(MembershipCluster.call, cluster, partial(cluster.nodes[cluster.first].delete_buckets, [b"b"]))
     delete()
@@ -209,11 +218,10 @@ def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add
 
 
 def test_a_tombstone_is_kept_while_a_node_retries_a_put_back_that_it_replaced() -> None:
-    cluster = TaggedCluster.__new__(TaggedCluster)
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
-    MembershipCluster.__init__(cluster, 4, options=options)
+    cluster = RedisCluster(anti_entropy=False, options=options)
     (first, _, _), (node,) = cluster.preference_list(b"{k}")
-    cluster.call(first, on_key("wait 3000; KV.BUCKET b strict=true; wait 1000; SADD @ job; wait 10; PING"))
+    cluster.call(first, on_key("KV.BUCKET b strict=true; wait 1000; SADD @ job; wait 10; PING"))
     client = leave_during(cluster, node, "SPOP @")
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if sent[1] == node and isinstance(sent[2], WriteReply) else transmit(*sent)
@@ -228,7 +236,7 @@ def test_a_tombstone_is_kept_while_a_node_retries_a_put_back_that_it_replaced() 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     transmit = cluster.transmit
 
@@ -247,7 +255,7 @@ def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
     assert size_after(cluster, client, "SCARD @") == 1
 
 
-def held_in_memory() -> tuple[TaggedCluster, Session, Callable[[], None]]:
+def held_in_memory() -> tuple[RedisCluster, Session, Callable[[], None]]:
     """A put-back whose record reaches no replica until the last result is called."""
     cluster, node = without_a_replica()
     cluster.call(node, on_key("SADD @ job; wait 500; PING"))

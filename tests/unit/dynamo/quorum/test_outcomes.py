@@ -20,6 +20,7 @@ from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of
 from tests.unit.resp_session import command
+from tests.unit.small_cluster import messages_to, no_messages
 
 
 @pytest.mark.sample(1)
@@ -273,7 +274,7 @@ def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str)
     first, second, third = cluster.replicas
     cluster.do(first, "SADD b:k m" if "SREM" in removal else "SET b:k v")
     cluster.world.run(100)
-    cluster.deaf = {second, third}
+    cluster.drops = messages_to({second, third})
     assert str(cluster.do(first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
 
 
@@ -392,7 +393,7 @@ def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) ->
 @pytest.mark.parametrize("reachable", [0, 1, 2])
 def test_a_write_with_an_id_succeeds_before_a_partition_is_detected(conflicts: str, reachable: int) -> None:
     cluster = OutcomeCluster(5, conflicts)
-    cluster.deaf = set(cluster.replicas) - {cluster.replicas[reachable]}
+    cluster.drops = messages_to(set(cluster.replicas) - {cluster.replicas[reachable]})
     assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
 
 
@@ -404,13 +405,14 @@ def test_a_retry_in_a_lagging_region_does_not_undo_a_later_write(conflicts: str,
     cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
     region_of = cluster.nodes[1].view.region_of
     there = [node for node in cluster.nodes if region_of[node] != region_of[1]]
-    cluster.lost = (FarWrite, Write, HintedWrite), there
+    cluster.drops = writes = messages_to(there, FarWrite | Write | HintedWrite)
     cluster.put(1, KEY, b"first", operation=7)
     cluster.put(1, KEY, b"later")
-    cluster.deaf = set() if answers else cluster.nodes.keys() - there
+    silent = set() if answers else cluster.nodes.keys() - there
+    cluster.drops = lambda sender, target, message: target in silent or writes(sender, target, message)
     result = cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)
     assert kind_of(result) in ("done", "unknown")
-    cluster.deaf, cluster.lost = set(), ((), [])
+    cluster.drops = no_messages
     cluster.world.run(20_000)
     assert cluster.values(1, KEY) == [b"later"]
 
@@ -420,11 +422,11 @@ def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Outco
     cluster = OutcomeCluster(3, conflicts, **more)
     fast, second, third = cluster.replicas
     cluster.ports[fast].skew_ms = 30_000
-    cluster.deaf = {second, third}
+    cluster.drops = messages_to({second, third})
     cluster.nodes[fast].put(PutRequest(b"b", KEY, b"old", operation=7), lambda result: None)
     cluster.world.run(5)
     cluster.kill(fast)
-    cluster.deaf = set()
+    cluster.drops = no_messages
     assert isinstance(cluster.put(second, KEY, b"old", operation=7, repeated=True, age_ms=5), PutResult)
     assert isinstance(cluster.put(third, KEY, later or b"", delete=later is None), PutResult)
     cluster.resume(fast)
@@ -462,10 +464,10 @@ def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once
     """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
     cluster = OutcomeCluster(3, "siblings")
     first, second, third = cluster.replicas
-    cluster.lost = (Write,), [second, third]
+    cluster.drops = messages_to({second, third}, Write)
     cluster.world.at(20, lambda: cluster.kill(first))
     assert str(cluster.do(second, write)).startswith("UNKNOWN")
-    cluster.lost = (), []
+    cluster.drops = no_messages
     assert cluster.do(second, "EXISTS b:k") == 0
     cluster.resume(first)
     cluster.get(first, KEY, r=3)

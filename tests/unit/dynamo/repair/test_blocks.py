@@ -27,16 +27,16 @@ from tests.unit.bootstrap_cluster import come_back_empty, until_filled
 from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.small_cluster import SmallCluster, messages_of
 from tests.unit.tree_twin import differing, digests_in
 
 KEYS = [b"k%d" % number for number in range(700)]
 BODY = encode_record(record_of(b"v"))
 
 
-def joining(kind: type[MembershipCluster] = MembershipCluster, **more: Any) -> MembershipCluster:
+def joining(**more: Any) -> MembershipCluster:
     """Node 3 is about to replace node 2, which holds all `KEYS`."""
-    cluster = kind(2, partitions=2, defaults=BucketProperties(n=2, r=1, w=2), **more)
+    cluster = MembershipCluster(2, partitions=2, defaults=BucketProperties(n=2, r=1, w=2), **more)
     for key in KEYS:
         for number in (1, 2):
             plant(cluster, number, key, record_of(b"v"))
@@ -73,12 +73,8 @@ def test_a_new_member_is_filled_with_blocks_of_records() -> None:
 
 @pytest.mark.extended
 def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> None:
-    class Slow(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-            if not isinstance(message, FillKeys):
-                super().transmit(sender, target, message)
 
-    cluster = joining(kind=Slow, anti_entropy=True)
+    cluster = joining(drops=messages_of(FillKeys), anti_entropy=True)
     cluster.world.run(30_000)
     assert any(target == 3 and isinstance(message, TreeRoots) for _, target, message in cluster.sent)
     assert not held(cluster, 3)

@@ -11,17 +11,16 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin
-from quorate.net.messages import PeerMessage
 from quorate.node.available.plain.replacing import begin_second_round
 from quorate.node.queries.listing.messages import ScanReply
 from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.registers.registers import decode_register, merge_encoded
 from quorate.values.requests import PutRequest
-from tests.unit.conversion_cluster import ConversionCluster, beside_a_plan
+from tests.unit.conversion_cluster import beside_a_plan
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.register_cluster import LossyCluster, put, value
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.register_cluster import proposals_to, put, register_cluster, value
+from tests.unit.small_cluster import SmallCluster, messages_of
 
 
 def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
@@ -72,23 +71,11 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
     assert put(cluster, first, changes=(Change(ADD, COUNTER, 1),)).outcomes == (6,)
 
 
-class HeldWrites(ConversionCluster):
-    """Writes between replicas wait in `held` while that is a list."""
-
-    held: list[tuple[int, int, PeerMessage]] | None = None
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if self.held is not None and isinstance(message, Write):
-            self.held.append((sender, target, message))
-        else:
-            super().transmit(sender, target, message)
-
-
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
 def test_a_write_in_flight_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
-    cluster = beside_a_plan(3, kind=HeldWrites)  # So the empty bucket changes without a plan of its own.
+    cluster = beside_a_plan(3)  # So the empty bucket changes without a plan of its own.
     first, second, _ = cluster.preference_list(b"k")[0]
-    cluster.held = held = []
+    cluster.holds = messages_of(Write)
     answers: list[Any] = []
     cluster.nodes[second].set_bucket(b"b", {"conflicts": "none"}, lambda result: None)
     cluster.run_until(lambda: bool(cluster.nodes[first].view.metadata.switching), "the change begins", step_ms=1)
@@ -104,9 +91,8 @@ def test_a_write_in_flight_is_not_acknowledged_if_another_was_decided_without_it
     request = PutRequest(b"b", b"k", b"new", condition=IF_ABSENT)
     result = cluster.call(lambda reply: cluster.nodes[second].coordinator.put(request, reply, 1_000))
     assert result.done
-    cluster.muted, cluster.held = set(), None
-    for message in held:
-        cluster.transmit(*message)
+    cluster.muted = set()
+    cluster.release_held()
     cluster.world.run(3_000)
     assert value(cluster, second) == [b"new"]
     assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
@@ -130,9 +116,9 @@ def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
 
 
 def test_waiting_conditional_writes_are_not_ignored_when_the_bucket_becomes_always_writable() -> None:
-    cluster = LossyCluster(3)
+    cluster = register_cluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
-    cluster.deaf = {first, second, third}
+    cluster.drops = proposals_to(first, second, third)
     answers: list[Any] = []
     cluster.nodes[first].put(PutRequest(b"b", b"k", b"2", timeout_ms=300), lambda result: None)
     cluster.world.run(5)

@@ -14,19 +14,19 @@ from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.values.requests import PutRequest
-from tests.unit.register_cluster import LossyCluster, put, value
+from tests.unit.register_cluster import proposals_to, put, register_cluster, value
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.small_machine import Ports, World
 
 
 def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
-    cluster = LossyCluster(3, durability="fsync")
+    cluster = register_cluster(3, durability="fsync")
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.world.run(50)
     disk = dict(cluster.engines[second].data)
     cluster.engines[second].held_syncs = []
-    cluster.deaf = {third}
+    cluster.drops = proposals_to(third)
     cluster.nodes[first].put(PutRequest(b"b", b"k", b"2"), lambda result: None)
     cluster.world.run(20)
     cluster.cut(second, third)

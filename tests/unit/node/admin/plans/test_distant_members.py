@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from quorate.interface.store import MembershipChange
@@ -12,26 +10,13 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 PLACES = {1: "eu", 2: "us", 3: "ap"}
 
 
-class DistantCluster(MembershipCluster):
-    """The members after those of `places` are in `newcomers_at`."""
-
-    def __init__(self, newcomers_at: str) -> None:
-        super().__init__(len(PLACES), places=PLACES)
-        self.places |= dict.fromkeys(range(4, 10), newcomers_at)
-
-    def _call(self, start: Any) -> Any:
-        """Commands of operators may take some seconds."""
-        replies: list[Any] = []
-        start(replies.append)
-        self.run_until(lambda: bool(replies), "the command is answered", 20_000, 1)
-        return replies[0]
-
-
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("place", ["eu", "ap"])
 def test_distant_nodes_join_and_leave(place: str) -> None:
-    cluster = DistantCluster(place)
+    cluster = MembershipCluster(len(PLACES), places=PLACES)
+    cluster.places |= dict.fromkeys(range(4, 10), place)
+    cluster.reply_limit_ms = 20_000  # An operator's command may take some seconds.
     cluster.stock()
     found = cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", found.name))

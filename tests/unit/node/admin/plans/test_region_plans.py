@@ -27,9 +27,9 @@ from tests.unit.membership_cluster import KEYS, MembershipCluster
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 
 
-def with_second_region(kind: type[MembershipCluster] = MembershipCluster, **more: object) -> MembershipCluster:
+def with_second_region(**more: object) -> MembershipCluster:
     """Three nodes in eu, and then three in us."""
-    cluster = kind(3, regions=("eu",), **more)
+    cluster = MembershipCluster(3, regions=("eu",), **more)
     cluster.stock()
     for index in (4, 5, 6):
         cluster.wait_to_join(index, region="us")
@@ -63,17 +63,12 @@ def test_a_region_gets_all_data_once_it_has_n_nodes() -> None:
 
 @pytest.mark.slow
 def test_data_for_a_new_region_crosses_the_link_between_regions_once() -> None:
-    far: list[bytes] = []
-    near: list[bytes] = []
 
-    class Watched(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-            if isinstance(message, LeafKeysReply):
-                within = self.own[sender].region == self.own[target].region
-                (near if within else far).extend(key for key, _ in message.records)
-            super().transmit(sender, target, message)
-
-    with_second_region(kind=Watched)
+    cluster, far, near = with_second_region(), [], []
+    for sender, target, message in cluster.sent:
+        if isinstance(message, LeafKeysReply):
+            within = cluster.own[sender].region == cluster.own[target].region
+            (near if within else far).extend(key for key, _ in message.records)
     assert sorted(far) == sorted(set(far)), "each record once"
     assert (len(far), len(near)) == (len(KEYS), 2 * len(KEYS)), "and from there to the others"
 
@@ -102,12 +97,10 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
     region, so that plan copies its writes."""
     lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
 
-    class Slow(MembershipCluster):
-        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-            if self.own[sender].region == self.own[target].region or not isinstance(message, lost):
-                super().transmit(sender, target, message)
+    def is_lost(sender: int, target: int, message: PeerMessage) -> bool:
+        return isinstance(message, lost) and (sender - 1) // 3 != (target - 1) // 3  # Three nodes a region.
 
-    cluster, left, stay = with_second_region(kind=Slow), [4, 5, 6], [1, 2, 3]
+    cluster, left, stay = with_second_region(drops=is_lost), [4, 5, 6], [1, 2, 3]
     if staged:
         left, stay = stay, [*left, 7]
         cluster.wait_to_join(7, region="ap")

@@ -11,7 +11,7 @@ from quorate.data.database import Database
 from quorate.data.session import Session as DataSession
 from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP, PATCH, Change, are_possible, patch
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import TaggedCluster, apart, on_numbered_key, race
+from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
 
 CREATIONS = ["SET @ 1", "SET @ 1 EX 500", "KV.PUT @ 1 TTL 500", "INCR @", "INCR @; EXPIRE @ 500", "SET @ 0; INCR @"]
 EDITS = {
@@ -23,7 +23,7 @@ EDITS = {
 CHANGES = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GETEX @ EX 200": 200, "PERSIST @": -1}
 
 
-def state(cluster: TaggedCluster, number: int) -> tuple[bytes | None, int]:
+def state(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
     """The value, and its lifetime rounded to 100 s."""
     value, ttl_s = [cluster.call(cluster.second, on_numbered_key(number, read)) for read in ("GET @", "TTL @")]
     return value, round(ttl_s, -2) if ttl_s > 0 else ttl_s
@@ -32,7 +32,7 @@ def state(cluster: TaggedCluster, number: int) -> tuple[bytes | None, int]:
 @pytest.mark.slow
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
 def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(properties: str) -> None:
-    cluster = TaggedCluster(properties)
+    cluster = tagged_cluster(properties)
     cases = list(product(CREATIONS, CHANGES, EDITS))[:: 1 if "lww" in properties else 3]
     apart(cluster, cases)
     found = {case: state(cluster, number) for number, case in enumerate(cases)}
@@ -56,13 +56,13 @@ def test_ttls_merge_after_longer_histories_on_both_sides(conflicts: str) -> None
         ("INCR @; EXPIRE @ 2", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
         ("SET @ a EX 100", "GET @", "PEXPIRE @ 5; wait 10; APPEND @ b"): (b"b", -1),
     }
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     apart(cluster, list(expected), wait_ms=2_500)
     assert {case: state(cluster, number) for number, case in enumerate(expected)} == expected
 
 
 def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
     apart(cluster, [("SET @ a EX 2", "PERSIST @", late), ("APPEND @ a; EXPIRE @ 2; APPEND @ a", "GET @", late)], 2_500)
     shown = [
@@ -72,7 +72,7 @@ def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() 
 
 
 def test_a_console_save_keeps_a_concurrent_ttl_change() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
     cluster.call(cluster.first, "SET b:{k} a EX 500")
     seen = cluster.get(cluster.first, b"{k}").context
@@ -87,7 +87,7 @@ def test_a_console_save_keeps_a_concurrent_ttl_change() -> None:
 
 @pytest.mark.extended
 def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for number, (creation, delay_ms) in enumerate(product(CREATIONS[1::2], range(7))):
         cluster.call(cluster.first, on_numbered_key(number, creation))
         appends = [(3, node, on_numbered_key(number, f"APPEND @ {letter}")) for node, letter in enumerate("abcd", 1)]
@@ -98,7 +98,7 @@ def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> Non
 
 
 def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):
         cluster.nodes[cluster.second].coordinator.peers.detector.slow[cluster.first] = 1
@@ -108,7 +108,7 @@ def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("stop_ms", range(10, 14))
 def test_no_append_is_lost_while_its_coordinator_stops_cleanly(stop_ms: int) -> None:
-    cluster = TaggedCluster("conflicts=lww")
+    cluster = tagged_cluster("conflicts=lww")
     first, others = cluster.first, [node for node in cluster.nodes if node != cluster.first]
 
     def stop() -> None:
@@ -122,7 +122,7 @@ def test_no_append_is_lost_while_its_coordinator_stops_cleanly(stop_ms: int) -> 
 
 @pytest.mark.extended
 def test_racing_pops_and_range_removals_stay_exact_on_a_healthy_cluster() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a b c")
     popped = race(cluster, *[(0, node, "SPOP b:{k}") for node in cluster.nodes])
     assert sorted(popped, key=repr) == [None, b"a", b"b", b"c"]
@@ -140,7 +140,7 @@ def test_racing_pops_and_range_removals_stay_exact_on_a_healthy_cluster() -> Non
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("creation", "other"), [("SET b:{k} 1", "APPEND b:{k} 2"), ("INCR b:{k}", "EXPIRE b:{k} 100")])
 def test_a_move_neither_duplicates_a_value_nor_misses_a_ttl_change(creation: str, other: str) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     for delay_ms in range(0, 20, 2):
         cluster.call(cluster.first, creation)
         _, reply = race(cluster, (0, cluster.second, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.first, other))
@@ -152,7 +152,7 @@ def test_a_move_neither_duplicates_a_value_nor_misses_a_ttl_change(creation: str
 
 
 def test_an_edit_is_refused_if_the_old_value_cannot_be_read() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:{k} a EX 500")
     cluster.part(cluster.first)
     for edit in ("APPEND b:{k} b", "SET b:{k} b KEEPTTL"):
@@ -192,7 +192,7 @@ def test_a_pop_after_the_expiry_keeps_a_value_that_was_extended_elsewhere(confli
         ("HSET @ f v; EXPIRE @ 2", "GETDEL @", "HGET @ f"): b"v",
         (f"SADD @ {members}; EXPIRE @ 2", "INCR @; GETDEL @", "SCARD @"): 2_000,
     }
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     apart(cluster, [(creation, change, take) for creation, take, _ in expected], wait_ms=2_500)
     found = {
         case: cluster.call(cluster.second, on_numbered_key(number, case[2])) for number, case in enumerate(expected)

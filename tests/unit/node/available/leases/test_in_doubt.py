@@ -27,8 +27,8 @@ from tests.unit.redis_cluster import (
     AP,
     EU,
     US,
+    RedisCluster,
     Regions,
-    TaggedCluster,
     disagree,
     drop,
     flat,
@@ -36,6 +36,7 @@ from tests.unit.redis_cluster import (
     on_key,
     reply_of,
     send,
+    tagged_cluster,
 )
 from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_in_doubt, taken_in, work_through_faults
 
@@ -44,7 +45,7 @@ from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_i
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["first", "fallback"])
 def test_a_pops_outcome_is_known_whenever_a_fault_begins(creation: str, take: str, wanted: list[bytes], origin: str):
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     node = getattr(cluster, origin)
     for name, (begin, end) in faults_of(cluster, node).items():
         for delay_ms in range(24):
@@ -91,7 +92,7 @@ def test_a_pops_outcome_is_known_whenever_a_fault_begins(creation: str, take: st
     ],
 )
 def test_a_pop_gets_only_data_that_no_other_client_got(conflicts, creation, take, meanwhile, wanted) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     client = left_in_doubt(cluster, take)
     assert not isinstance(cluster.call(cluster.second, on_key(meanwhile)), Exception)
@@ -123,7 +124,7 @@ def test_getdels_in_two_regions_return_each_increment_once() -> None:
 
 @pytest.mark.extended
 def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
-    cluster, members = TaggedCluster(), sorted(b"m%d" % number for number in range(3_000))
+    cluster, members = tagged_cluster(), sorted(b"m%d" % number for number in range(3_000))
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
     disagree(cluster)
     let_go = hold_back(cluster, cluster.first, Write)
@@ -137,7 +138,7 @@ def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
 
 
 def test_a_value_that_keeps_changing_is_popped_as_it_was_prepared() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
     assert cluster.call(cluster.first, on_key("GET @")) == b"%d" % len(notices)
@@ -145,7 +146,7 @@ def test_a_value_that_keeps_changing_is_popped_as_it_was_prepared() -> None:
 
 @pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
 def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
     cluster.call(cluster.second, on_key(meanwhile))
@@ -164,7 +165,7 @@ def test_a_pop_that_ignores_completion_records_is_caught() -> None:
 
 
 def test_replicas_that_restart_before_another_pop_still_request_its_completion_record() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
     others = sorted(set(cluster.nodes) - {cluster.first})
@@ -182,7 +183,7 @@ def test_replicas_that_restart_before_another_pop_still_request_its_completion_r
 )
 @pytest.mark.parametrize("is_taken", [False, True])
 def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, take, state, is_taken) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
     client = left_in_doubt(cluster, take)
     client.connection.connection_lost(None)
@@ -195,7 +196,7 @@ def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, 
 
 @pytest.mark.slow
 def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX)
@@ -205,7 +206,7 @@ def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
 @pytest.mark.sources
 def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     cluster.call(cluster.second, on_key("; ".join(["GETDEL @; SET @ next"] * 5)))
@@ -215,7 +216,7 @@ def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(mo
 
 @pytest.mark.slow
 def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
 
     def leaves_completion_records() -> bool:
         cluster.sent.clear()
@@ -235,7 +236,7 @@ def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() 
 
 
 def test_a_lost_reply_does_not_lose_the_value() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
     client = send(cluster, cluster.second, on_key("GETDEL @"))
@@ -247,7 +248,7 @@ def test_a_lost_reply_does_not_lose_the_value() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(creation, take, wanted) -> None:
-    cluster = TaggedCluster("w=1")
+    cluster = tagged_cluster("w=1")
     end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
     cluster.call(cluster.first, on_key(creation))
     end()
@@ -267,7 +268,7 @@ def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(c
 
 
 def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
-    cluster, late = TaggedCluster("w=1"), []
+    cluster, late = tagged_cluster("w=1"), []
     disagree(cluster)
     end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
     cluster.call(cluster.second, on_key("SET @ job"))
@@ -283,7 +284,7 @@ def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
     assert cluster.call(cluster.first, on_key("wait 10; GETDEL @")) is None
 
 
-def busy(cluster: TaggedCluster) -> Callable[[], None]:
+def busy(cluster: RedisCluster) -> Callable[[], None]:
     """Requests for the key wait at `first`, and become one write when the result is called."""
     let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
     send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
@@ -295,7 +296,7 @@ def busy(cluster: TaggedCluster) -> Callable[[], None]:
 def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_records(
     rival: str, wanted: object
 ) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     let_go, clients = busy(cluster), []
     for node, line in ((cluster.fallback, "SPOP @"), (cluster.first, rival)):
@@ -315,7 +316,7 @@ def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_re
 @pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
 def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
     """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     disagree(cluster)
     let_go = busy(cluster)
@@ -340,7 +341,7 @@ def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wante
 
 
 def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     late = []
 
@@ -369,7 +370,7 @@ def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
 
 
 def test_a_node_that_stops_waits_for_a_getdel_in_doubt() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
     assert client.server.pops_in_flight == 1
@@ -377,7 +378,7 @@ def test_a_node_that_stops_waits_for_a_getdel_in_doubt() -> None:
     assert reply_of(cluster, client) == b"job" and client.server.pops_in_flight == 0
 
 
-def assert_each_job_once(cluster: TaggedCluster, seed: int) -> None:
+def assert_each_job_once(cluster: RedisCluster, seed: int) -> None:
     jobs = [b"job%d" % number for number in range(900)]
     take = ("ZPOPMIN @", "ZPOPMAX @ 3")[seed % 2]
     cluster.call(1, on_key(f"ZADD @ {b' '.join(b'1 ' + job for job in jobs).decode()}; wait 1000; PING"))
@@ -392,15 +393,15 @@ SEEDS = range(4)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
-def test_each_job_is_delivered_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+@pytest.mark.parametrize("layout", [tagged_cluster, Regions])
+def test_each_job_is_delivered_once_through_random_faults(layout: Callable[..., RedisCluster], seed: int) -> None:
     assert_each_job_once(layout(), seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
-def test_each_increment_is_reset_once_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+@pytest.mark.parametrize("layout", [tagged_cluster, Regions])
+def test_each_increment_is_reset_once_through_random_faults(layout: Callable[..., RedisCluster], seed: int) -> None:
     cluster = layout()
     replies = work_through_faults(cluster, seed, "GETDEL @")
     drained = sum(int(one) for one in [*replies, cluster.call(1, on_key("GET @"))] if isinstance(one, bytes))
@@ -413,4 +414,4 @@ def test_each_increment_is_reset_once_through_random_faults(layout: type[TaggedC
 def test_the_random_faults_catch_a_missing_completion_record() -> None:
     with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
         for seed in range(40):  # It ends at the first that shows the bug.
-            assert_each_job_once(TaggedCluster(), seed)
+            assert_each_job_once(tagged_cluster(), seed)

@@ -10,12 +10,12 @@ import pytest
 
 from quorate.interface.store import Admin, MembershipChange
 from quorate.node.available.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
-from tests.unit.redis_cluster import TaggedCluster, drop, on_key, reply_of, send
+from tests.unit.redis_cluster import RedisCluster, drop, on_key, reply_of, send, tagged_cluster
 from tests.unit.resp_session import Session
 from tests.unit.takes import left_in_doubt, taken_in
 
 
-def cut_off_with_prepare(cluster: TaggedCluster) -> Session:
+def cut_off_with_prepare(cluster: RedisCluster) -> Session:
     """`fallback` has the prepare of a GETDEL, and reaches nobody. The value is still in the key."""
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
 
@@ -32,19 +32,19 @@ def cut_off_with_prepare(cluster: TaggedCluster) -> Session:
     return client
 
 
-def isolate(cluster: TaggedCluster, node: int) -> None:
+def isolate(cluster: RedisCluster, node: int) -> None:
     """Also from nodes that join later."""
     for other in set(cluster.nodes) - {node}:
         cluster.cut(node, other)
     cluster.cut_links |= {pair for other in range(5, 13) for pair in ((node, other), (other, node))}
 
 
-def replicas(cluster: TaggedCluster) -> tuple[int, ...]:
+def replicas(cluster: RedisCluster) -> tuple[int, ...]:
     node = cluster.nodes[cluster.first]
     return node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas
 
 
-def change(cluster: TaggedCluster, wanted: MembershipChange) -> None:
+def change(cluster: RedisCluster, wanted: MembershipChange) -> None:
     """Carry out a plan without `fallback`."""
     node = cluster.nodes[cluster.first]
     plan = cluster._call(partial(node.plan, wanted)).document
@@ -54,38 +54,38 @@ def change(cluster: TaggedCluster, wanted: MembershipChange) -> None:
     cluster.run_until(lambda: all(cluster.stage(one) is None for one in others), "the plan ends")
 
 
-def join(cluster: TaggedCluster, *numbers: int, weight: int = 1) -> None:
+def join(cluster: RedisCluster, *numbers: int, weight: int = 1) -> None:
     for number in numbers:
         cluster.wait_to_join(number, weight=weight)
     change(cluster, MembershipChange("join", region=""))
 
 
-def leave(cluster: TaggedCluster, number: int) -> None:
+def leave(cluster: RedisCluster, number: int) -> None:
     change(cluster, MembershipChange("leave", node=f"n{number}"))
 
 
-def replace_second(cluster: TaggedCluster) -> None:
+def replace_second(cluster: RedisCluster) -> None:
     cluster.wait_to_join(5)
     change(cluster, MembershipChange("replace", node=f"n{cluster.second}", by="n5"))
 
 
-def join_many(cluster: TaggedCluster) -> None:
+def join_many(cluster: RedisCluster) -> None:
     join(cluster, *range(5, 9), weight=4)
     assert len([one for one in replicas(cluster) if one >= 5]) >= 2
 
 
-def restart(cluster: TaggedCluster, *nodes: int) -> None:
+def restart(cluster: RedisCluster, *nodes: int) -> None:
     for node in nodes:
         cluster.kill(node)
     cluster.come_back(*nodes)
     cluster.world.run(1_000)
 
 
-def restart_replicas(cluster: TaggedCluster) -> None:
+def restart_replicas(cluster: RedisCluster) -> None:
     restart(cluster, *replicas(cluster))
 
 
-def change_settings(cluster: TaggedCluster) -> None:
+def change_settings(cluster: RedisCluster) -> None:
     for ttl_s in range(1_000, 1_008):
         assert not isinstance(cluster.call(cluster.first, f"KV.BUCKET other ttl={ttl_s}"), Exception)
 
@@ -94,9 +94,9 @@ def change_settings(cluster: TaggedCluster) -> None:
 @pytest.mark.parametrize("rival", ["before", "after", None])
 @pytest.mark.parametrize("event", [replace_second, join_many, restart_replicas, change_settings])
 def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
-    event: Callable[[TaggedCluster], None], rival: str | None
+    event: Callable[[RedisCluster], None], rival: str | None
 ) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     client = cut_off_with_prepare(cluster)
     assert rival != "before" or cluster.call(cluster.first, on_key("GETDEL @")) == b"job"
     event(cluster)
@@ -108,7 +108,7 @@ def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
 
 @pytest.mark.extended
 def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_node_has_missed() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     client, before = cut_off_with_prepare(cluster), replicas(cluster)
     join(cluster, 5, 6, 7)
     assert 5 in replicas(cluster)
@@ -130,7 +130,7 @@ def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_
 @pytest.mark.parametrize("is_told", [True, False])
 def test_a_restored_replica_does_not_deny_a_completion_record(is_told: bool) -> None:
     """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)
     cluster.nodes[restored].stop()
     cluster.kill(restored)
@@ -157,7 +157,7 @@ def test_a_restored_replica_does_not_deny_a_completion_record(is_told: bool) -> 
 
 
 def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client, others = left_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]
     snapshots = {node: dict(cluster.engines[node].data) for node in others}

@@ -13,22 +13,22 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.leases.messages import LeaseAsk
 from quorate.replica.lease_table import EXPIRE, HOLD_MS, KEPT_MS, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import TaggedCluster, disagree, hold_back, race, send
+from tests.unit.redis_cluster import RedisCluster, disagree, hold_back, race, send, tagged_cluster
 
 
 @pytest.fixture
-def cluster() -> TaggedCluster:
-    return TaggedCluster("conflicts=lww")
+def cluster() -> RedisCluster:
+    return tagged_cluster("conflicts=lww")
 
 
-def assert_each_once(cluster: TaggedCluster, replies: dict[str, Any]) -> None:
+def assert_each_once(cluster: RedisCluster, replies: dict[str, Any]) -> None:
     cluster.heal()
     tokens = cluster.call(cluster.second, "wait 5000; GET b:{k}").decode().split(",")
     assert len(set(tokens)) == len(tokens)
     assert [token for token, reply in replies.items() if isinstance(reply, int) and token not in tokens] == []
 
 
-def append_everywhere(cluster: TaggedCluster, nodes: list[int], duration_ms: int) -> dict[str, Any]:
+def append_everywhere(cluster: RedisCluster, nodes: list[int], duration_ms: int) -> dict[str, Any]:
     """One append through each node every other millisecond. Returns the reply for each token."""
     sessions = {}
     for at_ms in range(0, duration_ms, 2):
@@ -42,7 +42,7 @@ def append_everywhere(cluster: TaggedCluster, nodes: list[int], duration_ms: int
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("properties", ["conflicts=lww", "conflicts=lww r=1 w=1", "conflicts=siblings"])
 def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) -> None:
-    cluster = TaggedCluster(properties)
+    cluster = tagged_cluster(properties)
     disagree(cluster)
     replies = append_everywhere(cluster, [cluster.first, cluster.second], 100)
     assert all(isinstance(reply, int) for reply in replies.values()) and len(set(replies.values())) == len(replies)
@@ -51,7 +51,7 @@ def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) ->
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("back_ms", [10, 11, 12])
-def test_no_append_is_lost_while_a_link_heals(cluster: TaggedCluster, back_ms: int) -> None:
+def test_no_append_is_lost_while_a_link_heals(cluster: RedisCluster, back_ms: int) -> None:
     disagree(cluster)
     cluster.world.at(back_ms, cluster.heal)
     replies = append_everywhere(cluster, list(cluster.nodes), 30)
@@ -59,7 +59,7 @@ def test_no_append_is_lost_while_a_link_heals(cluster: TaggedCluster, back_ms: i
     assert_each_once(cluster, replies)
 
 
-def test_no_append_is_lost_while_the_first_replica_restarts(cluster: TaggedCluster) -> None:
+def test_no_append_is_lost_while_the_first_replica_restarts(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} start,")
     cluster.kill(cluster.first)
     cluster.join(cluster.first)
@@ -69,7 +69,7 @@ def test_no_append_is_lost_while_the_first_replica_restarts(cluster: TaggedClust
 
 
 @pytest.mark.slow
-def test_no_append_is_lost_while_the_first_replica_leaves(cluster: TaggedCluster) -> None:
+def test_no_append_is_lost_while_the_first_replica_leaves(cluster: RedisCluster) -> None:
     node, sessions, stages = cluster.nodes[cluster.second], {}, set()
     change = MembershipChange("leave", f"n{cluster.first}")
     plan_id = MembershipCluster.call(cluster, lambda reply: node.plan(change, reply)).document["id"]
@@ -102,7 +102,7 @@ def test_no_append_is_lost_while_the_first_replica_leaves(cluster: TaggedCluster
     ],
 )
 def test_pops_at_two_coordinators_return_a_value_once(
-    cluster: TaggedCluster, creation: str, take: str, value: Any
+    cluster: RedisCluster, creation: str, take: str, value: Any
 ) -> None:
     disagree(cluster)
     for delay_ms in range(4):
@@ -111,7 +111,7 @@ def test_pops_at_two_coordinators_return_a_value_once(
 
 
 @pytest.mark.extended
-def test_a_move_blocks_writes_at_another_coordinator(cluster: TaggedCluster) -> None:
+def test_a_move_blocks_writes_at_another_coordinator(cluster: RedisCluster) -> None:
     disagree(cluster)
     for delay_ms in range(0, 16, 2):
         cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
@@ -121,7 +121,7 @@ def test_a_move_blocks_writes_at_another_coordinator(cluster: TaggedCluster) -> 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("skew_ms", [0, 400])
-def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster: TaggedCluster, skew_ms: int) -> None:
+def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster: RedisCluster, skew_ms: int) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     cluster.ports[cluster.first].skew_ms += skew_ms
     disagree(cluster)
@@ -136,7 +136,7 @@ def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster:
     assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
 
 
-def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: TaggedCluster) -> None:
+def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: RedisCluster) -> None:
     let_go = hold_back(cluster, cluster.first, Write)
     slow = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(2 * HOLD_MS)
@@ -145,7 +145,7 @@ def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: TaggedClus
     assert slow.replies() == [1]
 
 
-def test_a_writes_timestamp_is_never_later_than_its_lease_announced(cluster: TaggedCluster) -> None:
+def test_a_writes_timestamp_is_never_later_than_its_lease_announced(cluster: RedisCluster) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
@@ -155,14 +155,14 @@ def test_a_writes_timestamp_is_never_later_than_its_lease_announced(cluster: Tag
     assert limits[0] < cluster.get(cluster.first, b"{k}").siblings[0].time <= limits[-1]
 
 
-def test_acquiring_a_lease_makes_a_separate_read_unnecessary(cluster: TaggedCluster) -> None:
+def test_acquiring_a_lease_makes_a_separate_read_unnecessary(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a; wait 10")
     cluster.sent.clear()
     assert cluster.call(cluster.first, "APPEND b:{k} b; wait 10; EXPIRE b:{k} 100") == 1
     assert not any(isinstance(message, Read) for _, _, message in cluster.sent)
 
 
-def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: TaggedCluster) -> None:
+def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a; SADD b:{k}set m")
     cluster.part(cluster.first, cluster.fallback)
     lines = [
@@ -185,7 +185,7 @@ def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: TaggedClu
 @pytest.mark.parametrize(
     ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
 )
-def test_a_move_carries_each_acknowledged_ttl(cluster: TaggedCluster, change: str, changed: Any, ttl_s: int) -> None:
+def test_a_move_carries_each_acknowledged_ttl(cluster: RedisCluster, change: str, changed: Any, ttl_s: int) -> None:
     seen = set()
     for node in (cluster.first, cluster.second, cluster.fallback):
         for delay_ms in range(0, 26, 2):
@@ -200,7 +200,7 @@ def test_a_move_carries_each_acknowledged_ttl(cluster: TaggedCluster, change: st
 
 @pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
 def test_a_move_waits_for_the_ttl_that_another_coordinator_gives_to_elements(
-    cluster: TaggedCluster, creation: str
+    cluster: RedisCluster, creation: str
 ) -> None:
     cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
     disagree(cluster)
@@ -222,7 +222,7 @@ def test_a_single_node_grants_leases_right_after_a_restart() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("event", ["stops", "returns"])
-def test_a_move_succeeds_while_its_coordinator_changes(cluster: TaggedCluster, event: str) -> None:
+def test_a_move_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
     first = cluster.first
 
     def stop() -> None:
@@ -241,18 +241,17 @@ def test_a_move_succeeds_while_its_coordinator_changes(cluster: TaggedCluster, e
             cluster.world.run(1_000)
 
 
-class TwoRegions(TaggedCluster):
+def stored_in_one_of_two_regions() -> RedisCluster:
     """Only the region of the odd nodes stores the keys."""
-
-    def __init__(self) -> None:
-        MembershipCluster.__init__(self, 6, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
-        self.world.run(3_000)
-        self.first = self.nodes[1].coordinator.place(self.nodes[1].view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]
+    cluster = RedisCluster(size=6, anti_entropy=False, defaults=BucketProperties(regions="eu"), regions=("eu", "us"))
+    node = cluster.nodes[1]
+    cluster.first = node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas[0]
+    return cluster
 
 
 @pytest.mark.extended
 def test_a_move_carries_a_ttl_from_a_region_that_does_not_store_the_key() -> None:
-    cluster, seen = TwoRegions(), set()
+    cluster, seen = stored_in_one_of_two_regions(), set()
     for delay_ms in range(0, 26, 2):
         cluster.call(1, "SET b:{k} a EX 500")
         moved, reply = race(cluster, (4, 1, "RENAME b:{k} b:{k}to"), (delay_ms, 2, "EXPIRE b:{k} 100"))
@@ -263,7 +262,7 @@ def test_a_move_carries_a_ttl_from_a_region_that_does_not_store_the_key() -> Non
 
 @pytest.mark.extended
 def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
-    cluster = TwoRegions()
+    cluster = stored_in_one_of_two_regions()
     cluster.kill(cluster.first)
     cluster.call(2, "SET b:{k} a; HSET b:{k}h f v")
     lines = ["GETEX b:{k} EX 100", "TTL b:{k}", "PERSIST b:{k}", "PERSIST b:{k}", "EXPIRE b:{k}h 50", "TTL b:{k}h"]
@@ -274,14 +273,14 @@ def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
 
 
 def test_an_unanswered_forwarded_ttl_change_has_an_unknown_outcome() -> None:
-    cluster = TwoRegions()
+    cluster = stored_in_one_of_two_regions()
     cluster.call(2, "SET b:{k} a")
     cluster.muted.add(cluster.first)
     assert str(cluster.call(2, "EXPIRE b:{k} 100")).startswith("UNKNOWN")
     assert cluster.call(2, "EXPIRE b:{k} 100") == 1
 
 
-def test_changes_of_a_ttl_do_not_starve_a_move(cluster: TaggedCluster) -> None:
+def test_changes_of_a_ttl_do_not_starve_a_move(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
     *replies, moved = race(cluster, *changes, (5, cluster.second, "RENAME b:{k} b:{k}to"))

@@ -11,7 +11,17 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.net.messages import PeerMessage
 from quorate.node.available.leases.messages import LeaseAsk
 from quorate.node.common.parts.messages import FarWrite
-from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, send
+from tests.unit.redis_cluster import (
+    AP,
+    EU,
+    US,
+    Regions,
+    hold_back,
+    is_refused,
+    on_key,
+    send,
+    tagged_cluster,
+)
 
 TAKES = [
     ("SADD @ a", "SPOP @", b"a"),
@@ -27,7 +37,7 @@ TAKES = [
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
 def test_only_the_side_with_a_majority_can_pop(properties: str) -> None:
-    cluster = TaggedCluster(properties)
+    cluster = tagged_cluster(properties)
     for creation, take, value in TAKES:
         cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
         cluster.part(cluster.first, cluster.fallback)
@@ -40,7 +50,7 @@ def test_only_the_side_with_a_majority_can_pop(properties: str) -> None:
 
 
 def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5"))
     cluster.part(cluster.first, cluster.fallback)
     lines = ("INCR @", "GETDEL @", "GETSET @ 0", "SET @ 2 KEEPTTL", "GETSET @ 0", "INCR @")
@@ -52,7 +62,7 @@ def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
 
 @pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
 def test_a_move_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
-    cluster = TaggedCluster("r=1 w=1")
+    cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, Write)
     move = send(cluster, cluster.first, on_key("RENAME @ @to"))
@@ -137,7 +147,7 @@ def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer()
 
 
 def test_a_pop_from_another_region_requests_only_one_lease() -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
     assert cluster.call(cluster.first, on_key("GETDEL @")) == b"a"
@@ -157,14 +167,9 @@ def test_pops_stay_exclusive_while_another_region_becomes_the_first() -> None:
     assert not left & set(found) and len(left) + len(found) + sum("UNKNOWN" in str(one) for one in replies) >= 40
 
 
-class LaggingRegions(Regions):
-    """While `lags`, no write reaches `us` from another region, unless a plan copies it."""
-
-    lags = False
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if not (self.lags and target in US and sender not in US and isinstance(message, (FarWrite, Write))):
-            super().transmit(sender, target, message)
+def writes_into_us(sender: int, target: int, message: PeerMessage) -> bool:
+    """Select the writes from other regions to `us`, except those that a plan copies."""
+    return target in US and sender not in US and isinstance(message, FarWrite | Write)
 
 
 @pytest.mark.extended
@@ -174,10 +179,10 @@ class LaggingRegions(Regions):
 def test_the_next_first_region_learns_of_all_pops_before_it_takes_over(
     before: str, after: str, origin_node: int
 ) -> None:
-    cluster = LaggingRegions(*before.split())
+    cluster = Regions(*before.split())
     cluster.until_steady()
     cluster.call(1, on_key("SET @ a; wait 500; PING"))
-    cluster.lags = True
+    cluster.drops = writes_into_us
     assert cluster.call(origin_node, on_key("GETDEL @")) == b"a"
     if origin_node in AP:  # One dead node of the next first region must not hold up the plan.
         cluster.kill(US[-1])
@@ -208,7 +213,7 @@ def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> No
 @pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
 def test_a_popped_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
     """The increment comes between the steps of the move, or in the same write as GETDEL."""
-    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     outcomes = set()
     for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
         cluster.call(cluster.first, on_key("DEL @ @to; wait 10; PING"))
@@ -236,7 +241,7 @@ def test_a_popped_put_does_not_return_beside_increments(conflicts: str, take: st
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SET @ old"])
 @pytest.mark.parametrize("take", ["GETDEL @", "GETSET @ 7", "RENAME @ @to", "GETDEL @; SET @ 7", "GETSET @ 7; INCR @"])
 def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts: str, missed: str, take: str) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     first, _, then = take.partition("; ")
     outcomes = set()
     for delay_ms in range(33, 130, 6):
@@ -269,7 +274,7 @@ def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
     conflicts: str, third: str, wanted: list[bytes]
 ) -> None:
     """The third write comes between the steps of the move, which then has nothing to remove."""
-    cluster = TaggedCluster(f"conflicts={conflicts}", "strict=true")
+    cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     cluster.call(cluster.first, on_key("SADD @set a"))
     outcomes = []
     for delay_ms, later_ms in product((45, 81, 93), range(0, 12, 2)):
@@ -299,7 +304,7 @@ def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("size", [3, 600, 1_500])
 def test_a_collection_of_any_size_replaces_a_key_that_lists_a_popped_put(conflicts: str, size: int) -> None:
-    cluster = TaggedCluster(f"conflicts={conflicts}")
+    cluster = tagged_cluster(f"conflicts={conflicts}")
     members = " ".join(f"m{number}" for number in range(size))
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))
     assert cluster.call(cluster.first, on_key("SUNIONSTORE @ @set")) == size

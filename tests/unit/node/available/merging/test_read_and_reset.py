@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,7 +11,19 @@ from quorate.dynamo.quorum.messages import ReadReply, Write
 from quorate.net.messages import PeerMessage
 from quorate.node.available.leases.messages import LeaseAsk
 from quorate.node.common.parts.messages import FarWrite
-from tests.unit.redis_cluster import AP, EU, US, Regions, TaggedCluster, hold_back, is_refused, on_key, reply_of, send
+from tests.unit.redis_cluster import (
+    AP,
+    EU,
+    US,
+    RedisCluster,
+    Regions,
+    hold_back,
+    is_refused,
+    on_key,
+    reply_of,
+    send,
+    tagged_cluster,
+)
 from tests.unit.takes import work_through_faults
 
 DRAINS = ["GETSET @ 0", "SET @ 0 GET", "SET @ 0 GET EX 900", "SET @ 0 KEEPTTL GET"]
@@ -68,7 +81,7 @@ def test_busy_readers_in_all_regions_count_exactly_and_hold_up_no_increment(conf
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
 @pytest.mark.parametrize("drain", DRAINS)
 def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: str, drain: str) -> None:
-    cluster = TaggedCluster(properties)
+    cluster = tagged_cluster(properties)
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
     refusal = cluster.call(cluster.first, on_key(drain))
@@ -82,7 +95,7 @@ def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: 
 
 @pytest.mark.extended
 def test_a_read_and_reset_that_has_its_lease_but_cannot_read_a_majority_is_refused() -> None:
-    cluster = TaggedCluster("r=1 w=1")
+    cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     hold_back(cluster, cluster.second, Write)
     cluster.part(cluster.first)
@@ -107,7 +120,7 @@ def test_a_region_that_is_cut_off_refuses_a_read_and_reset_and_accepts_a_set() -
 
 @pytest.mark.parametrize(("creation", "old"), NO_INCREMENTS)
 def test_a_minority_can_run_getset_on_a_value_without_increments(creation: str, old: bytes | None) -> None:
-    cluster = TaggedCluster()
+    cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)
     assert cluster.call(cluster.first, on_key("GETSET @ new")) == old
@@ -167,8 +180,8 @@ def test_a_read_and_reset_that_the_first_region_has_not_stored_is_unknown() -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("layout", [TaggedCluster, Regions])
-def test_no_increment_is_reset_twice_through_random_faults(layout: type[TaggedCluster], seed: int) -> None:
+@pytest.mark.parametrize("layout", [tagged_cluster, Regions])
+def test_no_increment_is_reset_twice_through_random_faults(layout: Callable[..., RedisCluster], seed: int) -> None:
     cluster = layout()
     replies = work_through_faults(cluster, seed, "GETSET @ 0")
     drained = total_of([*replies, cluster.call(1, on_key("GET @"))])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from quorate.base.failure import Failure
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -14,16 +12,11 @@ class GroupCluster(TransactionCluster):
     """Node 1 leads, and every node has compared its storage with the others."""
 
     def __init__(self, size=3, **more):
-        self.drops: Callable[..., bool] = lambda sender, target, message: False
         super().__init__(size, anti_entropy=True, **more)
         self.world.run(3_000)
         assert self.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
         self.world.run(3_000)
         self.sent.clear()
-
-    def transmit(self, sender, target, message):
-        if not self.drops(sender, target, message):
-            super().transmit(sender, target, message)
 
     def count(self, kind):
         return sum(isinstance(message, kind) for _, _, message in self.sent)

@@ -13,13 +13,12 @@ import pytest
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysRequest
-from quorate.net.messages import PeerMessage
 from quorate.node.queries.listing import dead_runs, scanner
 from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
 from quorate.node.queries.listing.listing import SETTLED_MS
 from quorate.node.queries.listing.messages import Scan
 from quorate.replica.registers.messages import Accept
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.small_cluster import SmallCluster, messages_to, no_messages
 
 RUN, SCANNED_MAX, DELETED = 4, 8, 40
 
@@ -37,8 +36,6 @@ def name(number: int) -> bytes:
 class Queue(SmallCluster):
     """Keys 0 and 41 are live, and the keys between them are deleted."""
 
-    deaf: tuple[int, ...] = ()
-
     def __init__(self, conflicts: Any = "none", **more: Any) -> None:
         super().__init__(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), **more)
         for number in range(DELETED + 2):
@@ -46,10 +43,6 @@ class Queue(SmallCluster):
         for number in range(1, DELETED + 1):
             self.delete(1, name(number), None)
         self.world.run(2 * SETTLED_MS)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if not (target in self.deaf and isinstance(message, Accept)):
-            super().transmit(sender, target, message)
 
     def listed(self, node: int = 1, bucket: bytes = b"b", **more: Any) -> list[int]:
         request = KeysRequest(bucket, b"{t}" if bucket else b"", **more)
@@ -79,11 +72,11 @@ def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(confli
 def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
     queue = Queue()
     first, second, third = queue.preference_list(name(0))[0]
-    queue.deaf = (third,)
+    queue.drops = messages_to({third}, Accept)
     queue.put(first, name(20), b"decided")
-    queue.deaf = (second, third)
+    queue.drops = messages_to({second, third}, Accept)
     queue.delete(first, name(20), None)
-    queue.deaf = ()
+    queue.drops = no_messages
     queue.kill(second)
     queue.world.run(2 * SETTLED_MS)
     is_listed = 20 in queue.listed(first)

@@ -7,10 +7,10 @@ import pytest
 from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysPage, KeysRequest
-from quorate.net.messages import PeerMessage
 from quorate.replica.registers.messages import Accept
 from quorate.values.requests import PutRequest
-from tests.unit.small_cluster import SmallCluster
+from tests.unit.register_cluster import register_cluster
+from tests.unit.small_cluster import SmallCluster, messages_to, no_messages
 
 KEY = b"{t}k"
 LISTINGS = [
@@ -21,39 +21,26 @@ LISTINGS = [
 ]
 
 
-class Cluster(SmallCluster):
-    """Loses proposals on request, and counts the messages."""
-
-    def __init__(self) -> None:
-        self.deaf: list[int] = []
-        self.sent: list[PeerMessage] = []
-        super().__init__(3, defaults=BucketProperties(conflicts="none", strict=True))
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        self.sent.append(message)
-        if not (target in self.deaf and isinstance(message, Accept)):
-            super().transmit(sender, target, message)
-
-    def page(self, node: int, request: KeysRequest) -> KeysPage:
-        page = self.call(lambda reply: self.nodes[node].keys(request, reply))
-        assert isinstance(page, KeysPage), page
-        return page
+def page_at(cluster: SmallCluster, node: int, request: KeysRequest) -> KeysPage:
+    page = cluster.call(lambda reply: cluster.nodes[node].keys(request, reply))
+    assert isinstance(page, KeysPage), page
+    return page
 
 
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("delay_ms", [0.2, 0.8, 1.5])
 def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, delay_ms: float) -> None:
-    cluster = Cluster()
+    cluster = register_cluster(3)
     first, *others = cluster.preference_list(KEY)[0]
     cluster.put(first, KEY, b"decided")
     cluster.apply_tails()
-    cluster.deaf = others
+    cluster.drops = messages_to(others, Accept)
     pages: list[object] = []
     cluster.nodes[first].keys(LISTINGS[0], pages.append)
     cluster.world.run(delay_ms)
     cluster.nodes[first].put(PutRequest(b"b", KEY, b"" if delete else b"proposed", delete=delete), lambda result: None)
     cluster.run_until(lambda: bool(pages), step_ms=1)
-    cluster.deaf = []
+    cluster.drops = no_messages
     cluster.kill(first)
     (page,) = pages
     assert isinstance(page, KeysPage)
@@ -64,15 +51,15 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
 @pytest.mark.parametrize("request_", LISTINGS)
 @pytest.mark.parametrize("delete", [False, True])
 def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_: KeysRequest, delete: bool) -> None:
-    cluster = Cluster()
+    cluster = register_cluster(3)
     first, second, third = cluster.preference_list(KEY)[0]
-    cluster.deaf = [third]
+    cluster.drops = messages_to([third], Accept)
     cluster.put(first, KEY if delete else b"{t}other", b"decided")
-    cluster.deaf = [second, third]
+    cluster.drops = messages_to([second, third], Accept)
     cluster.put(first, KEY, b"" if delete else b"proposed", delete=delete)
-    cluster.deaf = []
+    cluster.drops = no_messages
     cluster.kill(second)
-    listed = any(key.endswith(KEY) for key in cluster.page(first, request_).keys)
+    listed = any(key.endswith(KEY) for key in page_at(cluster, first, request_).keys)
     cluster.come_back(second)
     cluster.kill(first)
     cluster.world.run(3_000)
@@ -80,7 +67,7 @@ def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_:
 
 
 def test_a_listing_on_a_healthy_cluster_reads_no_key_individually() -> None:
-    cluster = Cluster()
+    cluster = register_cluster(3)
     for index in range(20):
         cluster.put(1, b"{t}%02d" % index, b"v")
         if index % 2:
@@ -88,8 +75,8 @@ def test_a_listing_on_a_healthy_cluster_reads_no_key_individually() -> None:
     cluster.world.run(50)
     for request in LISTINGS:
         cluster.sent.clear()
-        assert len(cluster.page(1, request).keys) == 10
-        assert not {type(message).__name__ for message in cluster.sent} & {"Read", "Prepare", "ForwardGet"}
+        assert len(page_at(cluster, 1, request).keys) == 10
+        assert not {type(message).__name__ for _, _, message in cluster.sent} & {"Read", "Prepare", "ForwardGet"}
 
 
 @pytest.mark.parametrize("listing", LISTINGS)
