@@ -20,6 +20,8 @@ from quorate.node.queries.listing.messages import Scan
 from quorate.replica.registers.messages import Accept
 from tests.unit.small_cluster import SmallCluster, messages_to, no_messages
 
+pytestmark = pytest.mark.sources
+
 RUN, SCANNED_MAX, DELETED = 4, 8, 40
 
 
