@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import Cluster, plan_on_free_ports
 from tests.foreign.installing import installed, java_command
+from tests.local_clusters import ports_of, three_nodes
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -38,14 +38,9 @@ LANGCHAIN = (
 
 
 @pytest.fixture(scope="module")
-def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    plan = plan_on_free_ports(tmp_path_factory.mktemp("as_redis") / "cluster", partitions=64, as_redis=True)
-    cluster = Cluster(plan, patient=True)
-    try:
-        cluster.start()
-        yield [str(cluster.port(number)) for number in (1, 2, 3)]
-    finally:
-        cluster.close()
+def ports() -> Iterator[list[str]]:
+    with three_nodes(as_redis=True) as cluster:
+        yield list(map(str, ports_of(cluster)))
 
 
 def run(*command: str | Path, folder: Path = PROGRAMS) -> None:

@@ -15,9 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import MakeCluster, clusters
+from tests.conftest import MakeCluster, run_cli
 from tests.foreign.installing import installed
 from tests.foreign.software import DJANGO_REDIS, SOFTWARE, WITHOUT_CONFLICTS, Software
+from tests.local_clusters import ports_of, three_nodes
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
@@ -53,12 +54,12 @@ def conflicts(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def port(conflicts: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def port(conflicts: str) -> Iterator[str]:
     """Start a cluster, and yield the port of one node."""
-    for make in clusters(tmp_path_factory.mktemp(conflicts)):
-        cluster = make()
-        assert cluster.cli("bucket", "set", "--defaults", f"conflicts={conflicts}").returncode == 0
-        yield cluster.address().rpartition(":")[2]
+    with three_nodes() as cluster:
+        done = run_cli("bucket", "set", "--defaults", f"conflicts={conflicts}", "--node", cluster.address)
+        assert done.returncode == 0
+        yield str(ports_of(cluster)[0])
 
 
 @pytest.mark.parametrize(("software", "test"), CASES)

@@ -7,6 +7,7 @@ import pytest
 from quorate import CallerError, ConditionNotMet, WrongType
 from quorate.base.limits import VALUE_BYTES_MAX_DEFAULT
 from tests.conftest import PATIENT_TIMEOUT_MS
+from tests.local_clusters import three_nodes
 from tests.unit.client_flavours import connected
 
 pytestmark = pytest.mark.integration
@@ -65,19 +66,18 @@ def test_an_invalid_argument_writes_nothing(with_each_client):
     with_each_client(scenario)
 
 
-def test_batches_go_on_when_a_node_is_killed(make_cluster):
-    cluster = make_cluster(engine="memory")
-
-    async def main():
+def test_batches_go_on_when_a_node_is_killed():
+    async def main(cluster):
         options = {"timeout_ms": PATIENT_TIMEOUT_MS}
         async with (
-            connected("sync", cluster.address(1), **options) as one,
-            connected("async", cluster.address(1), **options) as other,
+            connected("sync", cluster.nodes["n1"].address, **options) as one,
+            connected("async", cluster.nodes["n1"].address, **options) as other,
         ):
             values = {f"k{number}": number for number in range(150)}
             await one.bucket("b").put_many(dict.fromkeys(values, "old"))
-            cluster.node(2).kill()
+            cluster.kill("n2")
             assert {type(outcome) for outcome in (await one.bucket("b").put_many(values)).values()} == {str}
             assert {key: got.value for key, got in (await other.bucket("b").get_many(values)).items()} == values
 
-    asyncio.run(main())
+    with three_nodes() as cluster:
+        asyncio.run(main(cluster))

@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
-from tests.conftest import Cluster, free_base_port
+from tests.conftest import free_base_port
 from tests.foreign.dynamodb.seeded import DEFINITION, ITEMS, SUBJECT, requests, send
 from tests.foreign.installing import installed
+from tests.local_clusters import three_nodes
 from tests.unit.table_cluster import TABLE
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -38,6 +39,12 @@ STRICTER = re.compile(
 """Refusals that follow AWS's documentation or service, where both others may accept the request."""
 
 
+@pytest.fixture(scope="module")
+def endpoint() -> Iterator[str]:
+    with three_nodes() as cluster:
+        yield cluster.dynamodb_endpoint
+
+
 def program(name: str) -> list[Any]:
     if name.endswith(".mjs"):
         return ["node", shutil.copy(HERE / name, installed(NODE_PACKAGES, for_node=True))]
@@ -46,8 +53,7 @@ def program(name: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", ["pynamo.py", "electro.mjs"])
-def test_a_program_that_uses_a_dynamodb_library_passes_its_checks(shared_cluster: Cluster, name: str) -> None:
-    endpoint = f"http://{shared_cluster.members[0].http_address}"
+def test_a_program_that_uses_a_dynamodb_library_passes_its_checks(endpoint: str, name: str) -> None:
     subprocess.run([*program(name), endpoint], env=ENVIRONMENT, timeout=120, check=True)
 
 
@@ -113,8 +119,8 @@ def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any
     return found
 
 
-def test_each_reply_matches_dynalite_or_moto(shared_cluster: Cluster) -> None:
-    ours, base = int(shared_cluster.members[0].http_address.rpartition(":")[2]), free_base_port()
+def test_each_reply_matches_dynalite_or_moto(endpoint: str) -> None:
+    ours, base = int(endpoint.rpartition(":")[2]), free_base_port()
     with ExitStack() as stack:
         stack.enter_context(serving(*program("dynalite.mjs"), base + 1))
         stack.enter_context(serving(*program("moto.server"), "-H", "127.0.0.1", "-p", base + 2))
