@@ -1,7 +1,7 @@
-"""Users who keep shopping while a test breaks things: they write new keys, read them back, and note every failure.
+"""Clients that keep working while a test injects faults: they write new keys, read them back, and note every failure.
 
-They run in a thread with a loop of their own, so that a test reads as the story of what happens to the nodes. What they
-were told stays known: a test asks at the end whether it was true.
+They run in a thread with a loop of their own, so a test lists only what happens to the nodes. Their replies are
+recorded, and the test checks them at the end.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.settled import differing, eventually, wait_for_all, wait_until_hints_
 PATIENCE_S = 60.0
 USERS = 6
 SAMPLE = 200
-"""About so many keys are compared on all their replicas."""
+"""Roughly how many keys are compared across all their replicas."""
 
 
 class Users:
@@ -83,7 +83,7 @@ class Users:
                 with self._lock:
                     self.written[key] = number
                     self._lock.notify_all()
-            await asyncio.sleep(0.005)  # Users think; this is no benchmark.
+            await asyncio.sleep(0.005)  # Think time: this load is not a benchmark.
 
     def _failed(self, what: str) -> None:
         with self._lock:
@@ -141,7 +141,7 @@ def live_through(cluster: Cluster, bucket: str, trouble: Callable[[Users], None]
         keys = list(users.written)
         step = max(1, len(keys) // SAMPLE)
         sample = [f"{bucket}:{key}" for key in keys[::step]]
-        # A coordinator that was killed may have told two of three replicas. Anti-entropy tells the third.
+        # A killed coordinator may have reached only two of three replicas. Anti-entropy repairs the third.
         eventually("all replicas hold the same", lambda: differing(link, sample) == [])
     with quorate.connect(cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         orders = db.bucket(bucket)

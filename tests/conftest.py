@@ -1,4 +1,4 @@
-"""Clusters of real processes for the tests that need them, always taken down again.
+"""Clusters of real processes for the tests that need them, which are always stopped afterwards.
 
 A node is started as `quorate up` starts it, and waited for by its events, never by sleeping. What the nodes logged is
 shown when a test fails.
@@ -37,14 +37,14 @@ from tests.steady_clock import steady_time
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
 hypothesis.settings.register_profile("explore", max_examples=2_000, deadline=None)
-# A property that fails once in a hundred runs must be found by looking for it, not by whoever happens to run the tests:
-# `make test ARGS="tests/property --hypothesis-profile=explore"` looks.
+# Examples are fixed, so that a rare failure cannot fail an unrelated change. To search for new failures, run
+# `make test ARGS="tests/property --hypothesis-profile=explore"`.
 hypothesis.settings.load_profile("fixed")
 # Hypothesis also draws the constants of all imported modules. Its examples would then depend on the tests that ran
 # earlier in the same worker.
 providers._get_local_constants = lambda: providers._local_constants
 
-# Who starts the tests in the background may have them ignore Ctrl-C, and every process under test would inherit that.
+# A shell makes background jobs ignore SIGINT, and every process under test would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -54,14 +54,14 @@ os.environ.pop("COLUMNS", None)
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 EXTENDED_FOLDERS = {Path(__file__).with_name(name) for name in ("integration", "browser")}
-"""Their tests need no marker to be left out of `make test`, whose own tests on real processes are in tests/smoke."""
+"""Tests in these folders are `extended` without a marker. `make test` has its real-process tests in tests/smoke."""
 EVENT_TIMEOUT_S = 60.0
 PATIENT_TIMEOUT_MS = 10_000
 QUORATE = [sys.executable, "-m", "quorate.cli.main"]
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith("QUORATE_") or name == "QUORATE_PURE"
 }
-"""Of processes under test: what the one who runs the tests has set for other clusters must not reach them."""
+"""The environment of processes under test, without the developer's settings for other clusters."""
 
 
 def pytest_configure() -> None:
@@ -151,17 +151,17 @@ class NodeProcess:
                 return event
 
     def wait_connected(self, names: set[str]) -> None:
-        """Wait until it is connected with these peers."""
+        """Wait until the node is connected with these peers."""
         if not names <= self.connected:
             self.wait_for("peers", lambda event: names <= set(event["connected"]))
 
     def kill(self) -> None:
-        """`kill -9`; returns when the process is gone."""
+        """Send SIGKILL, and wait until the process has ended."""
         self.running_process().send_signal(signal.SIGKILL)
         self.wait_until_gone()
 
     def terminate(self) -> int:
-        """SIGTERM; returns the exit code."""
+        """Send SIGTERM, and return the exit code."""
         self.running_process().terminate()
         return self.wait_until_gone()
 
@@ -218,7 +218,7 @@ class Cluster:
         self.plan = plan
         self.members: list[Member] = plan.cluster.ring.members
         self.options: list[str] = []
-        """Of `quorate start`: they make a further node as patient as these."""
+        """Options of `quorate start` that give an additional node the same time limit as these nodes."""
         if patient:
             config = plan.path.with_suffix(".toml")
             config.write_text(f"request_timeout_ms = {PATIENT_TIMEOUT_MS}\n")
@@ -310,7 +310,7 @@ def run_cli(*arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[
 
 
 _port_locks: dict[Path, BinaryIO] = {}
-"""By the cluster's directory: held until the cluster is closed, or this process ends."""
+"""The lock on each cluster's ports, by its directory. It is held until the cluster is closed, or this process ends."""
 _base_port_locks: list[BinaryIO] = []
 
 
@@ -399,6 +399,6 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 @pytest.fixture
 def steady_clock(request: pytest.FixtureRequest) -> Iterator[None]:
-    """A stall of the machine uses up no time limit of the clients."""
+    """Keep a stall of the machine from using up the clients' time limits."""
     with steady_time(request.module):
         yield

@@ -1,4 +1,4 @@
-"""More connections than a node has file descriptors for."""
+"""Helpers to open more connections than a node has file descriptors."""
 
 from __future__ import annotations
 

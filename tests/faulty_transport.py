@@ -1,8 +1,7 @@
 """Faults between a node and its transport, for tests: outgoing messages are lost or late, by peer and kind.
 
-A wrapper around any transport instead of a hook inside one: without it the hot path is not even a branch longer, and
-every adapter can be made faulty. The connections stay up, which makes these *gray* failures: nobody
-is disconnected, messages just do not arrive, or arrive late. For a clean cut, cut the connection.
+It wraps any transport, so the hot path needs no hook for faults. The connections stay up, which makes these *gray*
+failures: no peer is disconnected, but messages are lost or late. For a clean cut, cut the connection.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from quorate.base.ports import Scheduler, Transport
 from quorate.net.messages import PeerMessage
 
 DELAYED_MESSAGES_MAX = 65_536
-"""Messages held back at the same time; above this they are lost."""
+"""The most messages that can be delayed at the same time. Further ones are dropped."""
 
 
 class Faults(Protocol):

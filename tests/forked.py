@@ -57,7 +57,7 @@ class Forked:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            with suppress(ProcessLookupError):  # It may have ended since.
+            with suppress(ProcessLookupError):  # The process may have ended in the meantime.
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
@@ -67,7 +67,7 @@ class Forked:
 def run_forked(
     arguments: Sequence[str], environment: Mapping[str, str], stdin: bytes, timeout: float
 ) -> subprocess.CompletedProcess[bytes]:
-    """As `subprocess.run` with `capture_output`."""
+    """Run a command in a fork, like `subprocess.run` with `capture_output`."""
     with tempfile.TemporaryFile() as given, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         given.write(stdin)
         given.seek(0)

@@ -20,9 +20,9 @@ from typing import BinaryIO
 
 BLOCK = 300
 BASE_PORTS = range(11_000, 31_000, BLOCK)
-"""Below the ports that the kernel gives to outgoing connections."""
+"""The ports lie below the kernel's range for outgoing connections."""
 BLOCKS_MAX = 4
-"""For one process, so that there are enough for several runs of all tests at a time."""
+"""The most blocks for one process. The limit leaves enough for several test runs at a time."""
 
 
 def locked_blocks() -> Iterator[tuple[int, BinaryIO]]:

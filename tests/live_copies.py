@@ -9,7 +9,7 @@ ATTEMPTS_MAX = 200
 
 
 def copy_at_rest(source: Path, target: Path) -> Path:
-    """Copy `source` as it is at one moment. RocksDB's threads write and remove files even when nobody calls it."""
+    """Copy `source` as it is at one moment. RocksDB's threads write and remove files even while the store is idle."""
     for _ in range(ATTEMPTS_MAX):
         try:
             before = _files_in(source)
@@ -23,5 +23,5 @@ def copy_at_rest(source: Path, target: Path) -> Path:
 
 
 def _files_in(folder: Path) -> dict[Path, int]:
-    """With their sizes. The engine only appends to a file."""
+    """List the files with their sizes. The engine only appends to a file."""
     return {path: path.stat().st_size for path in folder.rglob("*") if path.is_file()}

@@ -1,7 +1,7 @@
 """Links with a delay on loopback: data that enters one end leaves the other later, in both directions.
 
-The connection itself is made without delay, for the kernel does that. So a client learns the distance from the replies
-only, as behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
+The connection itself is made without delay, because the kernel does that. So a client learns the distance from the
+replies only, as behind any proxy. `quorate_testing.trials.switch` delays every packet, and needs root.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Self, cast
 
 WAITING_BYTES_MAX = 1 << 20
-"""Of one direction of a connection; above this nothing more is read."""
+"""The most bytes in flight in one direction of a connection. Reading pauses above this."""
 
 
 class _End(asyncio.Protocol):

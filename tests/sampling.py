@@ -1,4 +1,4 @@
-"""How much searching a test does in its own tier, and how much is left to `make test-slow`."""
+"""Divides a test's cases and examples between its own tier and `make test-slow`."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def beyond_the_sample(items: list[pytest.Function], seed: str) -> Iterator[pytes
 
 
 def _varied(cases: list[pytest.Function], count: int, seed: str) -> list[int]:
-    """The places of `count` cases that share few arguments. The seed and the test's name select the first."""
+    """Return the indices of `count` cases that share few arguments. The seed and the test's name select the first."""
     arguments = [[(name, id(value)) for name, value in case.callspec.params.items()] for case in cases]
     chosen: list[int] = []
     uses: Counter[tuple[str, int]] = Counter()

@@ -1,6 +1,7 @@
 """Waits for a cluster to settle: nodes are connected, hints are delivered, and all replicas are equal.
 
-Settling has no event that a client could wait for, so these ask again and again; the bound is there for failures only.
+Settling has no event that a client could wait for, so these functions poll. The time limit matters only if a test
+fails.
 """
 
 from __future__ import annotations

@@ -37,8 +37,8 @@ class SteadyClock:
         self._process = os.getpid()
 
     def monotonic(self) -> float:
-        """It must be read every `TICK_S`, because a longer gap counts as a stall."""
-        if os.getpid() != self._process:  # A forked child has no thread that does that.
+        """A clock that skips stalls. It must be read every `TICK_S`, because a longer gap counts as a stall."""
+        if os.getpid() != self._process:  # A forked child has no thread that reads the clock regularly.
             return time.monotonic() - self._lost_s
         with self._lock:
             before_s, self._read_s = self._read_s, time.monotonic()
@@ -90,7 +90,7 @@ def _patch_sockets(clock: SteadyClock, patch: pytest.MonkeyPatch) -> None:
 
 @contextmanager
 def steady_time(*more_modules: ModuleType) -> Iterator[None]:
-    """Within it, the clients use a `SteadyClock`, and so do `monotonic` and `sleep` in `more_modules`."""
+    """A context manager in which the clients use a `SteadyClock`, as do `monotonic` and `sleep` in `more_modules`."""
     clock, over = SteadyClock(), threading.Event()
 
     def tick() -> None:

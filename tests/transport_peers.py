@@ -1,6 +1,6 @@
 """Transports on real sockets for the tests of the peer port, with a recording handler and scripted peers.
 
-A test waits for what a handler is told or a log says, never for time to pass.
+Tests wait for a handler's events or for log lines, never for time to pass.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ Invariants:
 - a crash or a restart gives a new engine and ends the old one: it answers nothing any more, and syncs that it had
   under way are never reported, as in a process that has died;
 - what a sync reported as done is never undone;
-- after a failed write or sync the engine refuses both for the rest of its life, even if the disk has healed: nobody
-  knows what is stored. The next incarnation starts unclean;
+- after a failed write or sync the engine refuses both for the rest of its life, even if the disk has healed: the stored
+  state is unknown. The next incarnation starts unclean;
 - `report` says what RocksDB's adapter would say, and as there, the finding that writes may be missing is repeated at
   each start until an incarnation's first sync is done: a node that dies before it could act on it is told again.
 
@@ -78,7 +78,7 @@ class UnreliableEngine(MemoryEngine):
         return self._successor(clean=False, lost=lose_unsynced)
 
     def restart(self) -> UnreliableEngine:
-        """The engine that finds what this one left when it was closed properly."""
+        """Return a new engine with the data that this one left at its clean close."""
         assert not self._open and not self._dead, "only a closed engine restarts; one that runs can crash"
         return self._successor(clean=self._broken is None, lost=False)
 
@@ -112,7 +112,7 @@ class UnreliableEngine(MemoryEngine):
         return True
 
     def set_free_fraction(self, fraction: float) -> None:
-        """What `free_fraction` answers from now on."""
+        """Set the value that `free_fraction` returns from now on."""
         self._free = fraction
 
     def free_fraction(self) -> float:

@@ -1,4 +1,4 @@
-"""Drives the dashboard of a node in headless Chromium, and checks the page's conduct afterwards."""
+"""Drives the dashboard of a node in headless Chromium, and checks the page's errors and requests afterwards."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ class Page:
         self.until(lambda: self.all("#entry-type"), "the key is shown")
 
     def edit(self, *buttons: str) -> None:
-        """Click these, and wait until the page shows the key as it is afterwards."""
+        """Click these elements, and wait until the page shows the updated key."""
         self.driver.execute_script("document.getElementById('entry-result').textContent = ''")
         for button in buttons:
             self.click(button)

@@ -1,4 +1,4 @@
-"""Takes the pictures of the console, of the default cluster: `python -m tests.browser.screenshots [FOLDER]`.
+"""Takes screenshots of the console on the default cluster: `python -m tests.browser.screenshots [FOLDER]`.
 
 They go to docs/images. With a folder, it also saves every view there, wide and narrow.
 """
@@ -65,7 +65,8 @@ def work(client: Any, ended: threading.Event) -> None:
 
 def take(page: Page, path: Path, width: int, height: int, scheme: str = "light") -> None:
     page.resize(width, height, scheme)
-    page.driver.execute_async_script("scrollTo(0, 0); setTimeout(arguments[0], 700)")  # The charts follow the size.
+    # The charts resize with the window.
+    page.driver.execute_async_script("scrollTo(0, 0); setTimeout(arguments[0], 700)")
     page.driver.save_screenshot(str(path))
 
 

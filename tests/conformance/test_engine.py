@@ -22,11 +22,11 @@ from tests.unreliable_engine import UnreliableEngine
 
 END = b"\xff" * 64
 MEMORY_DISK = Path("/dev/shm")
-"""Where many stores are opened and closed quickly, if the system has it."""
+"""A RAM disk, if the system has one, for tests that open and close many stores."""
 
 
 class Lab:
-    """A loop, and engines on it."""
+    """An event loop, and the engines that run on it."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         self.kind = kind
@@ -64,7 +64,7 @@ class Lab:
 
 KINDS = ["memory", "unreliable", "rocksdb"]
 LASTING_KINDS = ["unreliable", "rocksdb"]
-"""Those whose data outlives the engine."""
+"""The engines whose data survives a close."""
 
 
 @pytest.fixture(params=[*KINDS, "sim"])

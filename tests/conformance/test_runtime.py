@@ -37,7 +37,7 @@ class LoopRunner:
         return lambda: self.notes.append(what)
 
     def run_until_noted(self, what: object) -> None:
-        """Run the loop until `what` is noted, through a timer of the loop's own, behind all others."""
+        """Run the loop until `what` is recorded. The check uses a loop timer that runs after all others."""
 
         def look() -> None:
             if what in self.notes:
@@ -114,7 +114,7 @@ def test_equal_deadlines_run_in_the_order_they_were_made(turns: LoopRunner, monk
 
 
 def test_no_timer_runs_before_its_deadline(turns: LoopRunner) -> None:
-    """That includes a timer that is set late in a long iteration, when the loop's own clock is behind."""
+    """This also holds for a timer that is set late in a long iteration, when the loop's cached clock is behind."""
     early: list[float] = []
 
     def begin() -> None:
@@ -164,7 +164,7 @@ def test_cancelled_timers_do_not_pile_up(turns: LoopRunner) -> None:
 
 
 def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Even when its next deadline is due at once, because the clock has not moved."""
+    """The timer yields even if the clock has not moved, so that its next deadline is already due."""
 
     def renew() -> None:
         turns.notes.append("renewed")

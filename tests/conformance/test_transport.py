@@ -1,7 +1,7 @@
 """Every adapter of the `Transport` port keeps its contract. Each adapter has a factory for this suite.
 
-A `Network` gives each member a transport and a handler that records, and can let things happen until a condition holds.
-The suite assumes a network without faults: what a transport may do to messages under faults is its own tests' matter.
+A `Network` gives each member a transport and a handler that records, and can run the event loops until a condition
+holds. The suite assumes a network without faults: each transport's own tests cover faults.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ class Network(Protocol):
     handlers: dict[int, RecordingHandler]
 
     def start(self, number: int, knows: list[int] | None = None) -> Transport:
-        """Start a member (again); it knows these members, or all."""
+        """Start or restart a member that knows the given members, by default all."""
         ...
 
     def stop(self, number: int) -> None: ...
 
     def run_until(self, condition: Callable[[], bool]) -> None:
-        """Let things happen until `condition` holds; fail if it never does."""
+        """Run the event loops until `condition` holds. Fails if it never does."""
         ...
 
     def run_turns(self, turns: int) -> None:
@@ -119,7 +119,7 @@ class _NoFaults:
 
 
 class FaultyTcpNetwork(TcpNetwork):
-    """The wrapper that injects faults, injecting none."""
+    """The fault-injecting wrapper, with no fault configured."""
 
     def wrap(self, transport: TcpTransport, scheduler: LoopScheduler) -> Transport:
         return FaultyTransport(transport, scheduler, _NoFaults())

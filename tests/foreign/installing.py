@@ -18,7 +18,7 @@ _FOLDER = Path(__file__).parents[2] / "build" / "foreign"
 _CANNOT_CONNECT = ("connection broken", "ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ECONNRESET", "ETIMEDOUT")
 """What pip and npm write if they cannot connect."""
 _NPM_BEFORE = "2026-12-20"
-"""npm adds what packages need in the versions of that day."""
+"""npm resolves indirect dependencies as of this date."""
 _TIMEOUT_S = 250
 _unreachable: set[str] = set()
 """Installers that could not connect: they are not tried again, because each try takes a while."""

@@ -18,7 +18,7 @@ REQUEST_TIMEOUT_MS = 30_000
 
 
 def check(folder: Path, command: Sequence[str | Path], key: str) -> None:
-    """`key` is that of the queue."""
+    """Run the queue and kill its leader. `key` is the queue's Redis key."""
     with closing(Cluster(plan_on_free_ports(folder / "data", nodes=4, partitions=64, conflicts="none"))) as cluster:
         try:
             cluster.start()

@@ -26,7 +26,8 @@ _ERROR = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback
 
 def bullmq_command() -> list[str]:
     folder = installed("bullmq@6.9.0 ioredis@5.11.1", for_node=True)
-    return ["node", str(shutil.copy(PROGRAMS / "bullmq_jobs.mjs", folder))]  # Node.js looks for modules beside it.
+    # Node.js looks for modules beside the program.
+    return ["node", str(shutil.copy(PROGRAMS / "bullmq_jobs.mjs", folder))]
 
 
 class JobQueue:
@@ -50,7 +51,7 @@ class JobQueue:
                 stderr=log,
                 env={**os.environ, "JOBS_FILE": str(self._jobs), "C_FORCE_ROOT": "1"},
                 text=True,
-                start_new_session=True,  # Workers have children.
+                start_new_session=True,  # Workers start child processes.
             )
 
     def add(self, count: int, meanwhile: Callable[[], object] = lambda: None) -> None:
@@ -72,7 +73,7 @@ class JobQueue:
         return [(int(number), int(port)) for number, port in map(str.split, lines)]
 
     def wait_for_jobs(self) -> None:
-        """Until every accepted job has run, if there are workers. No worker may exit."""
+        """Wait until every accepted job has run, if there are workers. No worker may exit."""
         ends_s = time.monotonic() + TIMEOUT_S
         while self._workers and (missing := set(self.accepted) - {number for number, _ in self.runs()}):
             assert self.all_work(), f"a worker has exited:\n{self.logs()}"

@@ -16,11 +16,11 @@ _TEST = re.compile(r"^(?:export )?(?:async )?(?:def|function) (test_\w+)\(", re.
 @dataclass(frozen=True)
 class Software:
     title: str
-    """As docs/build/redis-libraries.md has it."""
+    """The name in docs/build/redis-libraries.md."""
     program: str
-    """Its file in `programs/`."""
+    """The program's file name in `programs/`."""
     packages: str
-    """In Python with all that they need, so that a new version of one changes nothing here. npm goes by a date."""
+    """The packages to install. Python packages pin all their dependencies, and npm resolves them as of a fixed date."""
     refused: dict[str, str] = field(default_factory=dict)
     """Tests that fail, with the error that they must show."""
 

@@ -48,7 +48,7 @@ def run(software: Software, test: str, port: str) -> subprocess.CompletedProcess
 
 @pytest.fixture(scope="module", params=["siblings", "none"])
 def conflicts(request: pytest.FixtureRequest) -> str:
-    """What all buckets of the cluster have."""
+    """The `conflicts` property of all buckets in the cluster."""
     found: str = request.param
     return found
 

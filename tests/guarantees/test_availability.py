@@ -71,7 +71,7 @@ def test_p99_stays_within_three_times_normal_and_few_requests_fail(delay_ms: int
     slow, *others = 5, 1, 2, 3, 4
     healthy, _ = load(cluster, others, 2_000)
     cluster.delay_ms = {slow: delay_ms}
-    load(cluster, others, 1_000)  # Until it is known.
+    load(cluster, others, 1_000)  # Run until the other nodes have detected the slow one.
     latencies, failures = load(cluster, others, 4_000)
     assert percentile(latencies, 0.99) <= 3 * percentile(healthy, 0.99)
     assert failures <= 0.001 * len(latencies)
@@ -255,7 +255,7 @@ def key_of_each_partition(cluster: MembershipCluster) -> list[bytes]:
 
 
 def joining(stage: Stage, strict: bool = False) -> tuple[MembershipCluster, list[bytes]]:
-    """A newcomer is being let in, and has got as far as `stage`; a key for each partition, each with a value."""
+    """Run a join up to `stage`. Each partition has one key with a value."""
     defaults = msgspec.structs.replace(default_properties(SIZE), strict=strict)
     cluster = MembershipCluster(SIZE, defaults=defaults)
     keys = key_of_each_partition(cluster)
@@ -274,7 +274,7 @@ def joining(stage: Stage, strict: bool = False) -> tuple[MembershipCluster, list
 
 
 def check_all_available(cluster: MembershipCluster, keys: list[bytes]) -> None:
-    """Every partition, through every node that runs."""
+    """Read and write every partition through every running node."""
     for number in cluster.running():
         for key in keys:
             read = cluster.get(number, key, 2)
@@ -339,7 +339,7 @@ class Busy(MembershipCluster):
         self.steps_taken = 0
         self.looked_at: dict[int, tuple[int, int]] = {}
         self.seen: dict[tuple[int, Stage | None], int] = {}
-        """(node, stage) → requests that it was asked there."""
+        """The number of requests sent, by (node, stage)."""
         super().__init__(3)
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:

@@ -153,7 +153,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
 
 
 def test_a_record_that_cannot_be_sent_keeps_no_reader_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    """More nodes than a frame has room for: then it is read through a node that holds it, and merged."""
+    """The record is too large for one frame, so it is read through a node that holds it, and merged."""
     send = Wire.send
 
     def limited(self: Wire, member: int, message: PeerMessage) -> bool:
@@ -194,7 +194,7 @@ def test_a_value_above_a_lowered_limit_is_still_read_and_repaired() -> None:
 
 
 def test_an_exchange_moves_oversized_records_in_both_directions() -> None:
-    """Stored sizes above a lowered limit, and one record alone larger than what an answer usually carries."""
+    """Stored records exceed a lowered limit, and one of them is larger than a usual reply."""
     sizes = {b"small": 5, b"medium": 1_000, b"large": 3 * EXCHANGE_BYTES_MAX}
     for holder, other in ((1, 2), (2, 1)):
         cluster = SmallCluster(size=2, partitions=2, options=NodeOptions(value_bytes_max=10))

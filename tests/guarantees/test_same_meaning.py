@@ -110,7 +110,7 @@ def test_getex_changes_only_strings_and_counters() -> None:
 
 
 MANY = " ".join(f"b:{{k}}other{number}" for number in range(70))
-"""More than one command has in flight at once."""
+"""More keys than one command has in flight at once."""
 COMMANDS = [
     "SET @ a",
     "SET @ b EX 100",
@@ -132,7 +132,7 @@ COMMANDS = [
     "KV.DEL @",
 ]
 LISTING = "SCAN 0 MATCH b:{k}key*"
-"""Sees what was sent before it, and no change that comes later."""
+"""Each command sees the commands that were sent before it, and no later change."""
 
 
 def shown(replies: list[Any], key: str) -> list[str]:

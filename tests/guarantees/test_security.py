@@ -96,7 +96,7 @@ def test_without_credentials_nothing_works(shop_cluster: RealCluster) -> None:
 
 GUESSES = 500
 SECONDS = 9
-"""Whoever has not logged in after ten is cut off."""
+"""A connection that has not logged in after ten seconds is closed."""
 
 
 def test_password_guesses_are_slowed_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
@@ -260,7 +260,7 @@ def test_the_secret_lets_a_node_ask_to_join_and_nothing_else(shared_cluster: Rea
 @pytest.mark.extended
 @pytest.mark.integration
 def test_the_secret_does_not_reveal_the_key_of_the_members(shared_cluster: RealCluster) -> None:
-    """Nor does it with a member's id, which appears in logs and documents."""
+    """A member's id is not enough either, because it appears in logs and documents."""
 
     async def main() -> None:
         address = shared_cluster.members[0].peer_address
@@ -341,7 +341,7 @@ _SESSION_TICKET = 35
 
 
 def client_hello(ticket: bytes) -> bytes:
-    """OpenSSL's own, with `ticket` as the content of its extension for session tickets."""
+    """Return OpenSSL's own hello, with `ticket` as the content of its session ticket extension."""
     context = ssl.create_default_context()
     outgoing = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):

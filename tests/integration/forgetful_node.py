@@ -1,6 +1,6 @@
 """A trial node whose store loses data: when n2 is closed, some of its records disappear.
 
-The damage is beneath what writes the side files, as a disk's would be.
+The loss happens below the layer that records writes, as a disk's would.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ FORGOTTEN_MAX = 5
 
 
 class Forgetful:
-    """An engine that forgets some of its records when it is closed, and is otherwise the one that it holds."""
+    """An engine wrapper that drops some records when it is closed."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

@@ -31,7 +31,7 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, cluster
 _FORKS: Final = multiprocessing.get_context("forkserver")
 TTL_S: Final = 1
 TROUBLE_SHARE: Final = 0.03
-"""Of the moments at which a client may stop."""
+"""The share of opportunities at which a client stops."""
 COUNTS_BETWEEN_NODE_TROUBLES: Final = 60
 RECORD_BYTES: Final = 42
 STOPS, REFUSED = -1, 0
@@ -105,7 +105,7 @@ class Story:
         self._arguments = (cluster.addresses, path, self._writing, fenced)
         self._clients: dict[int, ForkServerProcess] = {}
         self._stopped: dict[int, int] = {}
-        """Client → the counts that there were when it stopped."""
+        """For each stopped client, the number of counts when it stopped."""
         self._node_troubles = self._trouble_nodes()
         with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             db.bucket("locks").configure(conflicts="none")
@@ -113,7 +113,7 @@ class Story:
             self._start_client()
 
     def run(self, troubles: int) -> None:
-        """Until so many clients have stopped; then end them all."""
+        """Run until this many clients have stopped, and then end all clients."""
         while self.happened["clients stopped"] < troubles:
             assert self._reading.poll(EVENT_TIMEOUT_S), f"nobody counts any more: {self.happened}"
             self._read_events()

@@ -18,7 +18,7 @@ def output_of(*arguments: str | int) -> str:
 
 
 def skip_without_ioredis() -> None:
-    """It needs Node.js, and has to be where that looks for modules (`NODE_PATH`)."""
+    """ioredis needs Node.js, and must be on its module path (`NODE_PATH`)."""
     found = shutil.which("node") and subprocess.run(
         ["node", "-e", "require.resolve('ioredis')"], capture_output=True, check=False
     )

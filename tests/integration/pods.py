@@ -17,7 +17,7 @@ from tests.unit.repository.manifests import Container
 
 PODS = 5
 JOB = -1
-"""The ordinal of a pod that is no node."""
+"""The ordinal for a pod that does not run a node."""
 
 
 class Pods:

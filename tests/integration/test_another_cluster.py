@@ -21,7 +21,7 @@ REFUSED_MS = 2_000
 
 
 def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
-    """A new cluster where `cluster`, which must not run, has been."""
+    """Start a new cluster on the ports of `cluster`, which must be stopped."""
     return Cluster(plan_cluster(path, nodes=3, port=base_port(cluster.plan.cluster), engine="memory", partitions=64))
 
 

@@ -1,10 +1,9 @@
-"""The promise on real processes: five nodes, N=3, R=W=2, and no write ever fails.
+"""Availability on real processes: with five nodes, N=3 and R=W=2, no write fails.
 
-Each test breaks something while users go on, mends it, and then asks three things: was any user refused or lied to, is
-every acknowledged write there, and are all replicas of it the same without anybody having read it. How fast all of it
-is belongs to `benchmarks/availability/failures.py`, and to the simulated cluster of
-`tests/guarantees/test_availability.py`. Here requests are patient, and a fault lasts until enough
-of them have succeeded.
+Each test injects a fault under load and heals it. It then checks that no request failed or got a wrong answer, that
+every acknowledged write exists, and that all replicas agree without read repair. Speed is measured by
+`benchmarks/availability/failures.py`, and by the simulated cluster of `tests/guarantees/test_availability.py`. Here
+requests are patient, and a fault lasts until enough of them have succeeded.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ CRAWL_TURNS = 40
 
 @pytest.fixture(scope="module")
 def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster of five nodes; every test leaves it whole."""
+    """A running cluster of five nodes. Every test must leave all of them running."""
     for make in clusters(tmp_path_factory.mktemp("five")):
         yield make(5, patient=True)
 
@@ -53,7 +52,7 @@ def test_writes_succeed_with_a_paused_node(five: Cluster) -> None:
 
     def trouble(users: Users) -> None:
         five.node(4).stop()
-        time.sleep(PAUSE_S)  # What is tested is a pause so long.
+        time.sleep(PAUSE_S)  # The length of this pause is what the test is about.
         users.wait_for(100)
         five.node(4).cont()
 
@@ -80,7 +79,7 @@ def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
 def test_writes_succeed_during_a_flood_of_requests(five: Cluster) -> None:
     """An open-loop load far above capacity is followed by the usual users.
 
-    What was not answered in time may or may not have been done, but it must not stay done in one place only.
+    A write that timed out may or may not be applied, but its replicas must converge.
     """
     flood = ["--workload", "mixed", "--rate", "100000", "--seconds", "4", "--warm-up", "0", "--keys", "300", "--json"]
     done = five.cli("bench", *flood)

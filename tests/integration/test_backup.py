@@ -1,4 +1,4 @@
-"""`quorate backup` and `quorate restore` on real nodes: whatever was there comes back, into a cluster of any size."""
+"""`quorate backup` and `quorate restore` on real nodes: all data comes back, into a cluster of any size."""
 
 from __future__ import annotations
 

@@ -38,7 +38,8 @@ def test_a_redis_py_pipeline_runs_as_a_transaction(shared_cluster: Cluster, prot
             client.pipeline() as pipeline,
         ):
             pipeline.watch(keys[0])
-        assert client.transaction(lambda batch: batch.delete(*keys[:LIMIT_MIN])) == [LIMIT_MIN]  # More may be shed.
+        # The node may shed a larger batch.
+        assert client.transaction(lambda batch: batch.delete(*keys[:LIMIT_MIN])) == [LIMIT_MIN]
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -42,7 +42,7 @@ def test_two_benchmark_processes_verify_their_writes(shared_cluster: Cluster) ->
 
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL])
 def test_a_benchmark_leaves_no_process_behind(shared_cluster: Cluster, end: signal.Signals) -> None:
-    """Ctrl-C ends all and reports. If the first process is killed, the others notice, and end."""
+    """Ctrl-C ends all processes and prints the report. If the first process is killed, the others exit too."""
     bucket = f"ended-by-{end.name}"
     command = [*QUORATE, "bench", "--workload", "put", "--seconds", "600", "--warm-up", "0", "--bucket", bucket]
     with subprocess.Popen(
@@ -59,10 +59,10 @@ def test_a_benchmark_leaves_no_process_behind(shared_cluster: Cluster, end: sign
             values |= {done.stdout} if done.returncode == 0 else set()
             assert bench.poll() is None
         if end == signal.SIGINT:
-            os.killpg(bench.pid, end)  # As a terminal does.
+            os.killpg(bench.pid, end)  # A terminal signals the whole process group.
         else:
             bench.send_signal(end)
-        # All of them have the pipe of errors open: it ends when the last of them has.
+        # All processes share the stderr pipe, so it closes when the last one exits.
         out, err = bench.communicate(timeout=EVENT_TIMEOUT_S)
     assert err == b""
     if end == signal.SIGINT:

@@ -1,4 +1,4 @@
-"""Copies of real processes: they follow the hosts, and a bucket's n, r and w change under load."""
+"""Replica counts on real processes: they follow the number of hosts, and a bucket's n, r and w change under load."""
 
 from __future__ import annotations
 

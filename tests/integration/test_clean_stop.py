@@ -1,4 +1,4 @@
-"""A node that is told to stop uses its store, and logs, up to "stopped", and no longer.
+"""A stopping node neither uses its store nor logs after it has logged "stopped".
 
 Each case stops a node in the middle of another kind of background work, all of which has timers and unfinished
 protocols by then (`node_stopped_at_work`).

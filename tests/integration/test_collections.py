@@ -180,7 +180,7 @@ def test_elements_can_be_read_and_written_over_http(shared_cluster: Cluster, db:
 
 
 def expiries_s(db: quorate.Client, bucket: str, key: str) -> list[float]:
-    """When the value that was put expires, on each replica. What was added to it has a lifetime of its own."""
+    """Return when the value of the put expires on each replica. Elements that were added to it have their own TTL."""
     replicas = db.where(bucket, key)["replicas"]
     return [sibling["expiry_ms"] / 1000 for replica in replicas for sibling in replica.get("siblings", [])]
 

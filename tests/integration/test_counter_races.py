@@ -16,7 +16,7 @@ from tests.patience import answered, succeeded
 
 pytestmark = pytest.mark.integration
 INCREMENTS = 100
-"""Of each of six clients."""
+"""The number of increments that each of the six clients sends."""
 UNKNOWN_MAX = 20
 """Increments whose outcome is unknown. That happens only while a busy machine makes a node look slow."""
 

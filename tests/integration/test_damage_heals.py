@@ -47,7 +47,7 @@ def filled(cluster: Cluster) -> Path:
 
 
 def tables(store: Path) -> list[Path]:
-    """The last one has the records."""
+    """The last table file has the records."""
     return sorted(store.glob("rocksdb/*.sst"), key=lambda table: table.stat().st_size)
 
 
@@ -112,7 +112,7 @@ def test_a_lone_node_serves_no_stale_value_until_the_operator_accepts_its_lost_w
             until(lambda: link.command("SET", name, value))  # noqa: B023 - it is called at once
     cluster.node(1).kill()
     written_ns = high_water_mark_file(store).stat().st_mtime_ns
-    until(lambda: time.time_ns() > written_ns + 20_000_000)  # Times of files are coarse.
+    until(lambda: time.time_ns() > written_ns + 20_000_000)  # File timestamps have a coarse resolution.
     harm(max(store.glob("rocksdb/*.log")), how)
     for _ in range(2):
         done = run_cli("start", "--data", str(store.parent))

@@ -67,7 +67,7 @@ def test_detached_clones_run_beside_their_originals_as_a_separate_cluster(
     ids = []
     for node in staging.nodes:
         copy = node.log_path.with_suffix("")
-        for _ in range(2):  # As after an interruption.
+        for _ in range(2):  # Repeat the command, as an operator would after an interruption.
             done = run_cli("detach", "--data", str(copy), "--as", "staging", *staging.peers(), "--yes", "--json")
             assert done.returncode == 0, done.stderr.decode()
             ids.append(json.loads(done.stdout)["cluster_id"])

@@ -1,4 +1,5 @@
-"""Five hosts, each started with the same `--peers` list: they make one cluster, and stay it whatever happens to them.
+"""Five hosts, each started with the same `--peers` list: they found one cluster, which survives lost disks and new
+addresses.
 
 Each host is an address of its own on the loopback network.
 """
@@ -45,7 +46,7 @@ class Hosts:
         return f"127.0.0.{host}:{self._ports[host][1]}"
 
     def start(self, host: int) -> NodeProcess:
-        (self._path / f"h{host}").mkdir(exist_ok=True)  # As a volume is there, and empty.
+        (self._path / f"h{host}").mkdir(exist_ok=True)  # A mounted volume exists before the start, and is empty.
         command = [*QUORATE, "start", "--attached", *self.options(host)]
         process = self._processes[host] = NodeProcess(command, self._path / f"h{host}.log")
         process.start()

@@ -39,7 +39,7 @@ def fill(link: Link) -> list[str]:
         for number in itertools.count():
             link.command("SET", f"logs:{number}", os.urandom(VALUE_BYTES))
             keys.append(f"logs:{number}")
-            time.sleep(0.01)  # So small a disk has little slack for what arrives between two checks.
+            time.sleep(0.01)  # Such a small disk has little room for writes that arrive between two checks.
     return keys
 
 

@@ -29,7 +29,7 @@ SET_UP = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'
 
 
 class Hosts:
-    """h1 to h4."""
+    """The hosts h1 to h4."""
 
     def __init__(self, net: Namespaces, path: Path) -> None:
         self._net = net

@@ -1,7 +1,7 @@
-"""What a real cluster answers, against what /openapi.json says that it does.
+"""A real cluster's responses match /openapi.json.
 
-Requests are made up from the document, right ones and wrong ones, for every call; an answer whose status, headers, type
-or body the document does not have is a failure, and so is any 500.
+Valid and invalid requests are generated from the document for every route. An undocumented status, header, type or body
+is a failure, and so is any 500.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.conftest import EVENT_TIMEOUT_S, Cluster
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 EXAMPLES = 15
-"""Of right requests, and of wrong ones, for each call."""
+"""The number of valid requests, and of invalid ones, for each route."""
 NAMES = (
     "status_code_conformance",
     "content_type_conformance",
@@ -36,12 +36,12 @@ OPERATIONS = [
     for method in methods
     if method != "head" or "{key}" in path
 ]
-"""HEAD is the same code for all calls, and tried for a few."""
+"""All routes share the code for HEAD, so only a few are tried."""
 
 
 @pytest.fixture(scope="module")
 def schema() -> Any:
-    import schemathesis  # It takes seconds, which each worker would spend on collecting a test that it leaves out.
+    import schemathesis  # The import takes seconds, which each worker would spend even if it skips this test.
 
     return schemathesis.openapi.from_dict(DOCUMENT)
 

@@ -97,7 +97,8 @@ def test_ten_times_more_http_connections_than_the_open_file_limit_do_not_harm_th
     cluster.restart(1)
     http_address = cluster.members[0].http_address
     early = http.client.HTTPConnection(http_address, timeout=EVENT_TIMEOUT_S)
-    early.request("GET", "/v1/cluster/ring")  # What anybody may ask would leave it a stranger.
+    # A request that needs no password would leave the connection unauthenticated.
+    early.request("GET", "/v1/cluster/ring")
     assert early.getresponse().read().startswith(b"{")
     with contextlib.ExitStack() as stack:
         for group in range(10):

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.integration]
 
 ROWS = 1_000
 SLOWLY = ("--batch", "1")
-"""So that an import is not done before a test has interrupted it."""
+"""Enough rows that an import is still running when a test interrupts it."""
 StartImport = Callable[..., subprocess.Popen[bytes]]
 
 
@@ -106,7 +106,7 @@ def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tm
     assert json.loads(done.stdout)["imported"] == ROWS
     assert_all_exported(cluster, tmp_path / "out.jsonl", 2, rows)
     assert not list(tmp_path.glob("*.quorate-import"))
-    # And once more, with other values: rows overwrite, they do not stand beside each other.
+    # Import again with other values: the new rows replace the old ones, and create no siblings.
     for row in rows:
         row["Version"] += "-2"
     write_rows(tmp_path / "p.jsonl", rows)
@@ -117,7 +117,7 @@ def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tm
 def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    """Every node dies at once, twice; the importer waits for them and goes on by itself."""
+    """All nodes are killed together, twice. The importer waits for them, and continues automatically."""
     rows = packages(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
@@ -125,7 +125,7 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     for _ in range(2):
         done_before = wait_for_progress(tmp_path / "p.jsonl", process, beyond=done_before)
         cluster.kill_all()
-        process.send_signal(signal.SIGSTOP)  # So that it is not done before the second kill.
+        process.send_signal(signal.SIGSTOP)  # Enough rows that the import is still running at the second kill.
         cluster.start()
         held = exported(cluster, tmp_path / "out.jsonl", node=2)
         missing = [row["Package"] for row in rows[:done_before] if row["Package"] not in held]

@@ -100,7 +100,7 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
 
     other = make_cluster(1)
     run(other, "restore", tmp_path / "backups")
-    run(other, "index", "create", "users", "age", "--type", "number")  # It waits for the backfill.
+    run(other, "index", "create", "users", "age", "--type", "number")  # The command waits for the backfill.
     assert run(other, "index", "query", "users", "age") == ["ada", "alan"]
     with Link(other.address()) as link:
         restored = link.document("KV.INDEX", "LIST", "users")

@@ -1,6 +1,6 @@
-"""Real processes before and after their membership: waiting, joined, moved, gone, and coming back where they must not.
+"""The life cycle of a member's process: waiting, joining, moving, leaving, and being refused when it returns.
 
-What a change of the ring does to data is tested elsewhere; here it is what becomes of the process.
+Other tests cover the effect of ring changes on data.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def test_a_node_that_waits_to_join_is_alive_but_not_ready(newcomer: tuple[Cluste
         answered = ask(address, path)
         assert answered[0] == status
         assert status == 200 or "not yet a member" in answered[1]["detail"]
-    status_code = r"(?<![\w.,:/-])503\b"  # Not the milliseconds of a time, or a part of an id.
+    status_code = r"(?<![\w.,:/-])503\b"  # The pattern must not match the milliseconds of a time, or a part of an id.
     assert not re.search(status_code, process.log()), "probes are not worth a line of the log"
     advice = run_cli("status", "--node", node.client).stderr.decode()
     assert f"run `quorate join n4 --node {cluster.members[0].client_address}`" in advice
@@ -93,7 +93,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     assert left.returncode == 0, left.stderr
     node.process.wait_for("retired")
     node.process.wait_for("stopped")
-    node.process.wait_until_gone()  # It holds its directory until then.
+    node.process.wait_until_gone()  # The process locks its directory until it exits.
     assert json.loads((node.data / "retired.json").read_text())["name"] == "n4"
     for flags in ((), tuple(node.flags)):
         assert "has left cluster" in refused(node.data, *flags)
@@ -118,7 +118,7 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
 
 
 def test_a_member_that_restarts_at_a_new_address_is_found(make_cluster: MakeCluster) -> None:
-    """It has the lowest number, so the others would have to dial it, and do not know where."""
+    """The node has the lowest number, so the others would dial it, but they do not have its new address."""
     cluster = make_cluster(3, patient=True)
     assert cluster.node(1).terminate() == 0
     port = base_port(cluster.plan.cluster)

@@ -72,7 +72,7 @@ def release(kubernetes: Kubernetes, stack: ExitStack) -> Release:
 
 
 def test_kubernetes_accepts_the_manifests_and_the_chart_with_all_features(kubernetes: Kubernetes) -> None:
-    """Except the PodMonitor, whose kind only the Prometheus Operator defines."""
+    """The PodMonitor is left out, because only the Prometheus Operator defines that kind."""
     everything = kubernetes.path / "all.yaml"
     everything.write_text(helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
     for file, objects in ((CHART.parent / "kubernetes.yaml", 5), (everything, 13)):

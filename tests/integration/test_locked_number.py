@@ -1,4 +1,5 @@
-"""With locks and their fencing tokens, no count in a plain file is lost, whoever is killed or suspended meanwhile."""
+"""With locks and their fencing tokens, no count in a plain file is lost, whichever processes are killed or
+suspended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""/metrics of real nodes, log lines for machines, and the ids by which requests are told from each other."""
+"""The /metrics of real nodes, JSON log lines, and request ids."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def test_clients_get_no_errors_and_exact_totals_when_another_node_fails(make_clu
         for worker in workers:
             worker.result()
         if fault == "stop":
-            cluster.node(3).cont()  # It finds the first attempts in its sockets.
+            cluster.node(3).cont()  # The resumed node finds the first attempts in its socket buffers.
         else:
             cluster.restart(3)
         with redis.Redis.from_url(f"redis://{cluster.address(3)}", socket_timeout=30) as returned:

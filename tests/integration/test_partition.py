@@ -1,10 +1,10 @@
-"""A network that falls into two and three nodes, and comes together again: real processes in two network namespaces.
+"""A partition into two and three nodes, which then heals: real processes in two network namespaces.
 
-Both halves must take writes, with W=1 and through fallbacks with W=2, from the first moment on, when nobody has noticed
-yet. After healing nothing is lost: values that were written on both sides stand side by side (SOSP 2007, §4.4, §4.6),
-and counters and sets have the changes of both.
+Both halves must take writes, with W=1 and through fallbacks with W=2, from the first moment on, before any node has
+detected the partition. After healing nothing is lost: values that were written on both sides become siblings (SOSP
+2007, §4.4, §4.6), and counters and sets have the changes of both.
 
-Packets are lost without a word, as on a broken network: no connection is refused or reset. That needs root and network
+Packets are dropped silently, as on a broken network: no connection is refused or reset. That needs root and network
 namespaces; without them the test is skipped, and the simulator still has the same scenario.
 """
 
@@ -164,8 +164,8 @@ def test_both_sides_of_a_partition_accept_writes_and_lose_none(sides: tuple[Side
     left.cut_off(right)
     right.cut_off(left)
     for side, link in (("left", a), ("right", b)):
-        # Nobody has noticed yet: the first writes still wait for replicas that will never answer. With an operation
-        # id, as our clients give one, a node may take over what it has handed to a node that fell silent.
+        # No node has detected the partition, so the first writes wait for replicas that never answer. With an operation
+        # id, which our clients send, a node may take over a write that it has forwarded to a silent node.
         for number in range(5):
             key = f"carts:early-{side}-{number}"
             link.command("KV.PUT", key, side, "W", 1 + number % 2, "OP", key)
@@ -226,7 +226,7 @@ def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple
     all_together(count)
     left.cut_off(right)
     right.cut_off(left)
-    all_together(count)  # Nobody has noticed yet, so some increments go to a node that never answers.
+    all_together(count)  # No node has detected the partition yet, so some increments go to a node that never answers.
     eventually("all nodes notice", lambda: all(seen_down(link) == other_side(n) for n, link in every.items()))
     lost = unknown.copy()
     all_together(count, times=3)

@@ -47,7 +47,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
                     piece = await raw.reader.read(4 * MIB)
                 assert piece, "the connection was closed"
                 read += len(piece)
-                raw.write(PING)  # A peer that says nothing for a while counts as dead.
+                raw.write(PING)  # A peer that sends nothing for a while counts as dead.
             assert peer.transport.send(2, message), "there is room again"
             raw.writer.close()
 

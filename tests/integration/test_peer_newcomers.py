@@ -233,7 +233,7 @@ def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Call
 
 
 def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callable[[Any], None]) -> None:
-    """It comes back with the ring of its former incarnation."""
+    """The node comes back with the ring of its former incarnation."""
 
     async def main() -> None:
         three = members(3)
@@ -254,7 +254,7 @@ def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callabl
 
 
 def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[Any], None]) -> None:
-    """It has the lowest number, so all others should have dialled it; time is moved by hand."""
+    """The node has the lowest number, so all others should have dialled it. The test advances its clock manually."""
 
     async def main() -> None:
         both, by_hand = members(), ManualTime()
@@ -312,7 +312,7 @@ def test_a_listener_at_a_members_address_cannot_remove_the_nodes_that_dial_it(
     run(main())
 
 
-# Who dials.
+# Which side dials.
 
 
 def moved(member: Member, elsewhere: Member) -> Member:
@@ -320,7 +320,7 @@ def moved(member: Member, elsewhere: Member) -> Member:
 
 
 def test_a_node_at_a_different_address_than_in_the_ring_dials_all_members(run: Callable[[Any], None]) -> None:
-    """Its time is moved by hand, so it would never dial the higher number reluctantly."""
+    """The test controls the node's clock, so the delayed dial of a higher-numbered member never happens."""
 
     async def main() -> None:
         both, elsewhere = members(), members(1)[0]
@@ -400,7 +400,7 @@ def test_the_passive_side_notices_the_loss_of_a_connection_that_its_peer_opened(
         low, high = Peer(1, both, scheduler=by_hand), Peer(2, both)
         async with started(low, high):
             await low.until_connected(2)
-            by_hand.advance(PEER_DIAL_BACK_INTERVAL_MS)  # It looks, finds the connection, and leaves it at that.
+            by_hand.advance(PEER_DIAL_BACK_INTERVAL_MS)  # The node finds the existing connection, and does not dial.
             await asyncio.sleep(0)
             await high.transport.stop()
             await low.until(lambda: not low.transport.connected(2))
@@ -437,7 +437,7 @@ def test_a_member_gets_its_identity_back_only_at_its_own_address(
     run(main())
 
 
-# When a key was replaced.
+# After a key rotation.
 
 
 def test_a_node_that_is_not_a_member_must_authenticate_with_the_new_key(run: Callable[[Any], None]) -> None:

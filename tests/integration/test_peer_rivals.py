@@ -60,7 +60,7 @@ def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], Non
 
 
 def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Callable[[Any], None]) -> None:
-    """Its machine was cut off, and it was started elsewhere meanwhile."""
+    """The earlier process's machine was cut off, and the node was started elsewhere in the meantime."""
 
     async def main() -> None:
         known = members()

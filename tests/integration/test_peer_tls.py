@@ -1,4 +1,4 @@
-"""TLS between nodes: what is accepted and what is not, with certificates of one's own and with those of a PKI."""
+"""TLS between nodes: which peers are accepted, with self-signed certificates and with those of a PKI."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) ->
             await high.until_connected(1)
             for message in sent:
                 assert high.transport.send(1, message)
-                await asyncio.sleep(0)  # A frame of its own.
+                await asyncio.sleep(0)  # This message is large enough to need its own frame.
             await low.until(lambda: len(low.handler.messages) == len(sent))
             assert [message for _, message in low.handler.messages] == sent
 

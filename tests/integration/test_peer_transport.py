@@ -162,7 +162,7 @@ def test_faults_lose_and_delay_messages(run: Callable[[Any], None]) -> None:
     run(main())
 
 
-# Small parts.
+# Helper classes.
 
 
 def test_the_reconnect_delay_grows_within_its_bounds() -> None:

@@ -45,7 +45,7 @@ class Writer:
         eventually("every acknowledged write is there", lambda: self._missing() == [])
 
     def _missing(self) -> list[str]:
-        """Keys that show less than what was acknowledged."""
+        """Return the keys whose value is older than the last acknowledged write."""
         return [key for key, number in self.acknowledged.items() if self._newest(key) < number]
 
     def _newest(self, key: str) -> int:
@@ -87,7 +87,7 @@ def transfers(cluster: Cluster, node: int) -> dict[str, Any]:
 
 def held_plan(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> subprocess.Popen[bytes]:
     """Have n1 begin the join while the newcomer is stopped. Otherwise the plan could end before it is seen."""
-    newcomer.process.stop()  # It is known as a candidate, and hears of nothing any more.
+    newcomer.process.stop()  # The members know the candidate, but it no longer receives any message.
     command = begin(cluster, 1)
     eventually("the plan has begun", lambda: transfers(cluster, seen_by)["plan"] is not None)
     return command

@@ -58,7 +58,7 @@ def test_another_zone_or_weight_is_reported_with_its_command(node: Configured) -
     before = len(node.process.log())
     os.kill(node.process.pid, signal.SIGHUP)
     eventually("nothing is left to do", lambda: "nothing has changed\n" in node.process.log()[before:])
-    assert node.put(1) == 204  # It has finished reloading.
+    assert node.put(1) == 204  # The node has finished reloading.
     assert "To apply this" not in node.process.log()[before:]
 
 

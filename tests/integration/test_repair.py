@@ -1,4 +1,4 @@
-"""`quorate repair` on real nodes and real stores: what a stopped node's disk lost, or had flipped, is back after it."""
+"""`quorate repair` on real nodes restores the records that a stopped node's disk has lost or corrupted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients of Redis that know nothing of us, unchanged, against a real cluster.
+"""Unmodified Redis clients work with a real cluster.
 
 Those that are not installed are skipped, with the reason. tests/smoke has redis-py on a healthy cluster.
 """

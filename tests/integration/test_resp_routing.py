@@ -1,6 +1,6 @@
 """Clients that know only Redis Cluster reach a replica at the first try, in a cluster with more nodes than replicas.
 
-With three nodes every node holds every key, so nothing is ever forwarded; five nodes show what routing is worth.
+With three nodes every node holds every key, so nothing is ever forwarded; five nodes show the effect of routing.
 """
 
 from __future__ import annotations

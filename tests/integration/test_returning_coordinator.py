@@ -18,11 +18,11 @@ from tests.conftest import Cluster
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 KEYS = 8
 ACKNOWLEDGED = 300
-"""Commands between two steps of a test."""
+"""The number of commands between two steps of a test."""
 
 
 def connect(cluster: Cluster, node: int) -> redis.Redis:
-    """A client that repeats nothing."""
+    """A client that never retries."""
     host, port = cluster.address(node).rsplit(":", 1)
     return redis.Redis(host, int(port), socket_timeout=30, retry=Retry(NoBackoff(), 0))
 

@@ -17,7 +17,7 @@ from tests.foreign.job_queues import PROGRAMS, JobQueue, bullmq_command
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 ROUNDS = 20
-"""Each restarts all three nodes."""
+"""The number of rounds. Each restarts all three nodes."""
 NUMBERS = (1, 2, 3)
 PAUSE_S = 0.05
 CELERY_SETTINGS = "broker_transport_options = {'visibility_timeout': 10, 'unacked_restore_throttle': 1}"

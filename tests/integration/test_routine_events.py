@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_8
 PASSWORD = "the cluster's password"
 NUMBERS = (1, 2, 3, 4, 5)
 EVENTS = 10
-"""For each of two seeds."""
+"""The number of events for each of two seeds."""
 CLIENTS = 6
 REQUESTS_BETWEEN = 150
 PAUSE_S = 0.02

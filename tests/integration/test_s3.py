@@ -64,7 +64,7 @@ def listed(url: str) -> dict[str, bool]:
 
 
 def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
-    """Returns a function that asserts that a restored cluster has them."""
+    """Write the data. Returns a function that asserts that a restored cluster has it."""
     password = cluster.document("user", "set", "shop", "--write", "people")["password"]
     cluster.output("put", "people", "ann", '{"city": "Rome"}', "--type", "application/json")
     cluster.output("index", "create", "people", "city")

@@ -45,7 +45,7 @@ def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> No
     assert after.secret != before.secret and after.membership_key != before.membership_key
     shown = run_cli("secret", "show", "--data", str(cluster.plan.path / "n1"))
     assert shown.stdout.decode().strip() == after.secret
-    # Connections that begin now are those of the new secret.
+    # New connections now use the new secret.
     for number in (1, 2, 3):
         cluster.node(number).terminate()
         cluster.restart(number)
@@ -64,7 +64,7 @@ def test_a_member_that_is_down_is_waited_for_and_can_be_left_behind(cluster: Clu
     eventually("it is told what to do", lambda: "no common secret" in third.log())
     assert "--cluster FILE" in third.log()
     third.close()
-    # `quorate up` has its cluster file renewed by the nodes; here it is done as the log says.
+    # Under `quorate up`, the nodes update the cluster file. Here, the test follows the log's advice.
     cluster.plan.cluster_path.write_bytes((cluster.plan.path / "n1" / "cluster.json").read_bytes())
     cluster.restart(3)
 

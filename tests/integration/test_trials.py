@@ -30,7 +30,7 @@ pytestmark = pytest.mark.integration
 CYCLES = {"kill": 2, "disk-full": 2, "network": 3, "clock": 3}
 CLIENTS = 8
 ENOUGH = {"put ok": 60, "register written": 150}
-"""Operations by which a planted fault has surely shown."""
+"""The number of operations after which a planted fault has certainly had an effect."""
 
 
 def run(trial: str, cycles: int = 1, **options: Any) -> Report:
@@ -39,7 +39,7 @@ def run(trial: str, cycles: int = 1, **options: Any) -> Report:
 
 @pytest.fixture
 def scenes(monkeypatch: pytest.MonkeyPatch) -> list[FaultTarget]:
-    """Has the trial "pause" go on until its clients have done `ENOUGH`, however slow the machine is."""
+    """Keep the trial "pause" running until its clients have done `ENOUGH` operations, however slow the machine is."""
     played: list[FaultTarget] = []
 
     async def pause_and_go_on(scene: FaultTarget) -> None:

@@ -1,4 +1,4 @@
-"""`quorate up`: a cluster in one command, that says what happens and stops cleanly."""
+"""`quorate up` starts a cluster with one command, reports its events, and stops cleanly."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[
     try:
         assert node.stdout is not None
         assert json.loads(node.stdout.readline())["event"] == "ready"
-        # It serves at once, and reads need a second node: its peers connect when they next try.
+        # The node serves immediately, but reads need a second node. Its peers connect at their next attempt.
         get = partial(run_patiently, "get", "b", "k", "--node", nodes["n2"])
         eventually("its peers have connected", lambda: get().returncode != UNAVAILABLE)
         done = get()
@@ -86,7 +86,7 @@ def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., Up
 def test_a_second_interrupt_kills_the_nodes(up: Callable[..., Up]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
-    os.kill(running.pids["n1"], signal.SIGSTOP)  # It will never stop by itself.
+    os.kill(running.pids["n1"], signal.SIGSTOP)  # The paused node will never exit on its own.
     running.process.send_signal(signal.SIGINT)
     assert running.wait_for("exited")["exit_code"] == 0
     running.process.send_signal(signal.SIGINT)
@@ -104,7 +104,7 @@ def test_up_reports_a_port_in_use_before_it_creates_any_file(tmp_path: Path) -> 
 
 
 def test_up_suggests_commands_to_try(tmp_path: Path) -> None:
-    """Without --json: where everything listens, and commands to copy."""
+    """Without --json, the output lists all addresses and commands to copy."""
     port = free_base_port()
     command = [*QUORATE, "up", "--data", str(tmp_path / "data"), "--port", str(port), "--nodes", "1"]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=ENVIRONMENT)

@@ -48,7 +48,7 @@ class Load:
         self.wait_for(10)
 
     def wait_for(self, more: int) -> None:
-        """Wait until so many more requests have succeeded."""
+        """Wait until this many more requests have succeeded."""
         goal, end = self.done + more, time.monotonic() + EVENT_TIMEOUT_S
         while self.done < goal and not self.failures:
             assert time.monotonic() < end, f"{self._name} does nothing any more"

@@ -33,7 +33,7 @@ class Host:
         return self.process.wait_for(name)
 
     def wait_ready(self) -> dict[str, str]:
-        """Worker → its address for clients, once all are connected."""
+        """Return each worker's client address, once all are connected."""
         while True:
             event = self.process._events.get(timeout=EVENT_TIMEOUT_S)
             assert event is not None, self.log()

@@ -9,6 +9,6 @@ from quorate.values.registers.register_values import RegisterValue
 from quorate_testing.trials.node import main
 
 if __name__ == "__main__":
-    run_upon_sources()  # What is compiled cannot be replaced.
+    run_upon_sources()  # Compiled code cannot be patched.
     RegisterValue._meets_condition = lambda self, request: True  # type: ignore[method-assign]
     sys.exit(main())

@@ -14,9 +14,9 @@ that is there twice is drawn twice as often. `+` after a word repeats it up to t
 - `WORDS`, with words of its own: `{"field": one_of(b"f", b"g", b"")}`. Few values, so that commands meet;
 - `CONDITIONAL`, with lines for `conflicts=none` buckets only, and `REDIS_8`, with such lines that Redis 7 lacks;
 - `COMPARED`, by the command's name, for replies that are not equal byte for byte: `{"HGETALL": in_any_order}`.
-  `comparisons.py` has what there is.
+  `comparisons.py` has the available comparisons.
 
-Wrong arguments belong there, too: errors are compared by their first word. What differs on purpose stands in
+Wrong arguments belong there, too: errors are compared by their first word. Intended differences are listed in
 `differences.py`, and in docs/build/redis.md. `test_families.py` says which supported commands have no line.
 
 A difference is printed as the shortest sequence for `redis-cli` that shows it. To look for more:

@@ -57,7 +57,7 @@ def of_one_type(redis: Any, quorate: Any) -> bool:
 
 
 def as_many(redis: Any, quorate: Any) -> bool:
-    """Random elements of the same collection: as many of them, each of the same kind."""
+    """Compare random elements of the same collection: their number and their types must match."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return [type(one) for one in redis] == [type(one) for one in quorate]
     return of_one_type(redis, quorate)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 @dataclass(frozen=True)
 class Difference:
     commands: str
-    """What differs."""
+    """A description of the difference."""
     refused: str = ""
     """Lines as in `families/`: commands that Quorate refuses, which change nothing."""
     conditional: bool = False

@@ -17,7 +17,7 @@ COMMANDS_EACH = 500
 """The length of an episode, which begins with two empty servers."""
 PIPELINES = (1, 10, 100)
 ATTEMPTS_MAX = 400
-"""To shorten a sequence."""
+"""The most attempts to shorten a failing sequence."""
 _REFUSALS = ("not supported", "conflicts=none")
 
 
@@ -25,7 +25,7 @@ _REFUSALS = ("not supported", "conflicts=none")
 class Step:
     arguments: list[bytes]
     refused: bool = False
-    """Quorate has to refuse it, and Redis does not get it."""
+    """True if Quorate must refuse the command, which is then not sent to Redis."""
 
 
 @dataclass(frozen=True)
@@ -33,13 +33,13 @@ class Episode:
     steps: Sequence[Step]
     protocol: int
     pipeline: int
-    """So many commands are sent in one piece."""
+    """The number of commands that are sent in one write."""
 
 
 @dataclass(frozen=True)
 class Mismatch:
     episode: Episode
-    """It ends with the command whose replies differ."""
+    """The episode, cut off after the command whose replies differ."""
     redis: Any
     quorate: Any
 
@@ -67,7 +67,7 @@ def _quoted(argument: bytes) -> str:
 
 
 def random_episode(random: Random, lines: Sequence[Line], refused: Sequence[Line]) -> Episode:
-    """Mostly commands that both know, and now and then one that Quorate refuses."""
+    """Generate mostly commands that both servers support, and occasionally one that Quorate refuses."""
     steps = []
     for _ in range(COMMANDS_EACH):
         refuses = random.random() < 0.02
@@ -77,11 +77,11 @@ def random_episode(random: Random, lines: Sequence[Line], refused: Sequence[Line
 
 
 Connect = Callable[[int], tuple[Side, Side]]
-"""To an empty Redis and an empty Quorate, with this protocol version."""
+"""Opens connections to an empty Redis and an empty Quorate, with this protocol version."""
 
 
 def first_mismatch(episode: Episode, connect: Connect, compared: dict[bytes, Comparison]) -> Mismatch | None:
-    """Run an episode on both."""
+    """Run an episode on both servers."""
     redis, quorate = connect(episode.protocol)
     for begin in range(0, len(episode.steps), episode.pipeline):
         steps = episode.steps[begin : begin + episode.pipeline]

@@ -17,13 +17,13 @@ _WORDS: dict[str, Word] = {name: word for family in _FAMILIES for name, word in 
 
 LINES: list[Line] = [line for family in _FAMILIES for line in lines(family.COMMANDS, getattr(family, "WORDS", {}))]
 CONDITIONAL: list[Line] = [line for family in _FAMILIES for line in lines(getattr(family, "CONDITIONAL", ""), _WORDS)]
-"""Where buckets have no conflicts."""
+"""The lines for `conflicts=none` buckets."""
 REDIS_8: list[Line] = [line for family in _FAMILIES for line in lines(getattr(family, "REDIS_8", ""), _WORDS)]
 REFUSED: list[Line] = [line for difference in DIFFERENCES for line in lines(difference.refused, _WORDS)]
 REFUSED_ALWAYS: list[Line] = [
     line for difference in DIFFERENCES if not difference.conditional for line in lines(difference.refused, _WORDS)
 ]
-"""Also there."""
+"""The lines for `conflicts=none` buckets that need Redis 8."""
 COMPARED: dict[bytes, Comparison] = {
     name.encode(): comparison for family in _FAMILIES for name, comparison in getattr(family, "COMPARED", {}).items()
 }

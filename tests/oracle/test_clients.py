@@ -1,4 +1,4 @@
-"""Commands on the connection and the server get the same replies from Quorate and from Redis 7."""
+"""Connection and server commands get the same replies from Quorate and from Redis 7."""
 
 from __future__ import annotations
 

@@ -1,6 +1,5 @@
-"""Scripts get the same replies from Quorate and from Redis 7: those of locks and rate limiters, and one a command.
-
-What is in a script is compared by what it replies, and by what the keys hold afterwards.
+"""Scripts get the same replies from Quorate and from Redis 7: lock scripts, rate limiter scripts, and one script for
+each command. The tests compare the replies, and the keys afterwards.
 """
 
 from __future__ import annotations

@@ -26,13 +26,13 @@ pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redi
 EPISODES = 20
 BATCHES_EACH = 30
 _LINES = [line for line in LINES if COMPARED.get(line.text.split()[0].encode()) not in (as_many, of_one_type)]
-"""Without those whose replies are random."""
+"""The commands, except those whose replies are random."""
 _ON_ALL_KEYS = (b"SCAN", b"KEYS", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
 """A `conflicts=none` bucket refuses them in the middle of a transaction."""
 
 
 def same_batch(redis: Any, quorate: Any) -> bool:
-    """What EXEC replies."""
+    """Return the reply to EXEC."""
     if not isinstance(redis, list) or not isinstance(quorate, list):
         return equal(redis, quorate)
     return len(redis) == len(quorate) and all(map(_same, redis, quorate))

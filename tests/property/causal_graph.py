@@ -1,7 +1,7 @@
 """The reference model of the causality tests: whole histories as uncompressed sets of events.
 
-Each event keeps the set of all events in its causal past. What a replica knows is a set of events; what stands there
-are the events that are in no other known event's past. Exact, obvious, and far too large for production.
+Each event keeps the set of all events in its causal past. A replica knows a set of events, and its live values are
+those that are in no other known event's past. The model is exact and simple, but far too large for production.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ def prepared(pages: PageSet, left: Record, right: Record, earlier: Merge | None)
 
 
 def precomputed(pages: PageSet, record: Record, changes: tuple[Change, ...], event: tuple[int, int, int], rules: Rules):
-    """The replies and the record, if the write is worked out in steps."""
+    """Apply a write in steps, and return the replies and the record."""
     incremental = IncrementalWrite(record, changes, event, rules.linear)
     list(precomputing(pages, record, incremental, rules, FANOUT))
     pages.incremental = incremental

@@ -20,7 +20,7 @@ MEMBERS = {number: make_member(number) for number in (1, 2)}
 
 
 class FakeSocket(asyncio.Transport):
-    """The loop's side of a connection: keeps what is written."""
+    """A fake asyncio transport that records the written bytes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,7 +87,7 @@ class Endpoint:
         self.connection.connection_made(self.socket)
 
     def receive(self, data: bytes) -> None:
-        """As the loop would: nothing arrives on a closed connection."""
+        """Feed bytes as the event loop would: a closed connection receives none."""
         if not self.socket.closed:
             self.connection.data_received(data)
 

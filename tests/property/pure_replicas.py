@@ -1,7 +1,7 @@
 """Replicas of one key as pure values: stores that run the production algebra, each beside its exact history.
 
-No network and no node: a test moves records about as it likes. How a store chooses the actor of its next event is a
-parameter, so that tests can show what goes wrong without the rule of `quorate.dynamo.versions.actor`.
+No network and no node: a test copies records between stores directly. How a store chooses the actor of its next event
+is a parameter, so that tests can show what goes wrong without the rule of `quorate.dynamo.versions.actor`.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ Expiry = tuple[Event, int, int]
 
 @dataclass(frozen=True)
 class Disk:
-    """What a store has of the key."""
+    """One store's state of the key."""
 
     record: Record | None = None
     marker: Actor = 0
     known: History = NOTHING
     lifetimes: frozenset[Expiry] = frozenset()
-    """Every change of a lifetime that the store has ever heard of."""
+    """Every TTL change that the store has ever received."""
 
 
 def _rank(lifetime: Expiry) -> tuple[int, float]:
@@ -96,7 +96,7 @@ class PureStore:
 
 
 ActorChoice = Callable[[PureStore, VersionVector], Actor]
-"""By what the writer has seen."""
+"""The rank of this change, which follows from what its writer has seen."""
 
 
 def by_the_rule(store: PureStore, seen: VersionVector) -> Actor:
@@ -192,7 +192,7 @@ class PureReplicas:
         target.disk = Disk(record, marker, held.known | sent.known, held.lifetimes | sent.lifetimes)
 
     def read(self, *stores: PureStore) -> Reading:
-        """What a client learns that reads from `stores` together."""
+        """Return what a client gets from a read of all `stores`."""
         merged: Record | None = None
         seen = NOTHING
         for store in stores:

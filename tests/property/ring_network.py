@@ -2,11 +2,11 @@
 
 Messages are lost, doubled, late and out of order; partitions come and go; nodes crash before a write, between a write
 and the reply that waited for it, and after; disks are wiped. Operators order changes (a tag, a join, a leave) at any
-node, several at once. Every vote that is given, and every ring that is believed, is looked at:
+node, several at once. Every vote and every adopted ring is checked:
 
 - for each base ring, more than half of its voters vote for one value at most;
-- what anybody believes to be decided is what they voted for, and one ring a version;
-- what a disk holds never goes back.
+- every ring that a node adopts was voted for, and each version has one ring;
+- the state on a disk never goes back.
 """
 
 from __future__ import annotations
@@ -229,7 +229,7 @@ class Node:
         """Continue with the operator's commands."""
         done = applied(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
-        # Two voters, one of them wiped, are a lost majority: nobody leaves before somebody joined.
+        # Two voters, one of them wiped, are a lost majority. So no member leaves before another has joined.
         possible = [command for command in self.commands if command[0] != "leave" or len(self.chain.ring.voters) > 3]
         if possible and not self.busy:
             self.propose(planned(self.chain.ring, possible[0]))
@@ -287,7 +287,7 @@ class Network:
     def __init__(self, seed: int, voters: int = 3, joiners: int = 2, founding: Memory = Memory.WHOLE) -> None:
         self.random = random.Random(seed)
         self.hasty = False
-        """A planted bug: replies leave before the state that they tell of is durable."""
+        """A planted bug: replies are sent before the state that they report is durable."""
         self.slow_disk = 0.1
         self.calm = False
         self.now_ms = 0.0
@@ -336,7 +336,7 @@ class Network:
         self.at(self.random.uniform(10, 4_000), lambda: None if node.up else node.start())
 
     def wipe(self, node: Node) -> None:
-        """`node` loses its disk, and hears of some ring from some peer, which may lag."""
+        """`node` loses its disk, and receives a ring from a random peer, which may lag."""
         states = [msgspec.msgpack.decode(other.disk, type=LedgerState) for other in self.nodes.values()]
         unsure = (Memory.LOST, Memory.ABSTAINING, Memory.FOUNDING)
         if any(state.memory in unsure or len(state.ring.voters) < 3 for state in states):

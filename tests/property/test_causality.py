@@ -13,7 +13,7 @@ from tests.sampling import examples
 
 STORES = 3
 
-# (what, at which store, from or to which store, which of the readings so far, wall clock off by ms)
+# (action, store, other store, index of an earlier read, wall clock offset in ms)
 Step = tuple[str, int, int, int, int]
 KINDS = (*("put",) * 4, *("send",) * 3, *("read",) * 2, *("lifetime",) * 2, "delete", "wipe", "crash")
 steps = st.lists(

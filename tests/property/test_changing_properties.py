@@ -1,5 +1,5 @@
-"""Buckets whose n, r and w change lose nothing and hide nothing: every order of events in small
-models, many in larger ones, and one confirmation less as the planted fault."""
+"""No write is lost or missed while a bucket's n, r and w change. The tests try every order of events in small models,
+and many in larger ones. The planted bug is one confirmation too few."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ from tests.sampling import first_of
 
 SEEDS = first_of(range(16))
 HISTORIES = 12
-"""For each seed."""
+"""The number of steps for each seed."""
 INCREMENTS_MAX = 30
 NOTHING = Record({}, [])
 FIELDS = (HASH + b"a", HASH + b"b")
@@ -66,10 +66,10 @@ class Event:
     amount: int = 0
     resets: tuple[bytes, ...] = ()
     expiry_ms: int = NEVER
-    """Of the key after it, as its replica saw that."""
+    """The key's expiry after this write, as its replica saw it."""
     sets_expiry: bool = False
     spares: frozenset[Event] = frozenset()
-    """Of a take: the increments that it has not handed out. It may leave them, if they have only expired."""
+    """For a pop: the increments that it has not returned. It may leave them if they have only expired."""
 
 
 Known = frozenset[Event]
@@ -105,7 +105,7 @@ class Replica:
         return write.changed
 
     def put(self, now_ms: int, seen: Context, kind: int) -> None:
-        """What a coordinator makes of a put of 0, or a delete, with a context."""
+        """Return the record that a coordinator writes for a put of 0, or a delete, with a context."""
         self.actor += 1
         time = max(self.time(now_ms), seen.time + 1)
         new = update(self.record, seen, self.actor, time, b"0", "", kind, 0, 0)
@@ -185,7 +185,7 @@ class History:
         elif choice < 0.5:
             self.reset(replica)
         elif choice < 0.52:
-            replica.actor += 1  # It has restarted.
+            replica.actor += 1  # The replica has restarted.
         elif choice < 0.65 and self.lifetimes and replica.read(self.now_ms).found:
             replica.set_lifetime(self.now_ms, rng.choice([0, self.now_ms + 3, self.now_ms + 40, self.now_ms + 200]))
             self.note(replica, sets_expiry=True)

@@ -1,12 +1,12 @@
 """Members are wiped, vote and are forced in thousands of random orders, and none votes on a ring that it has forgotten.
 
-The judge keeps what a member forgets: every ring that it adopted in a former incarnation, where it may have voted. A
-member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
-Operators keep their word (`metadata.paxos.voting_rights`): who is given up never comes back, and while a force
-spreads nobody else decides or forces. They do not all keep to lost *majorities*, and may force at a member that lags,
+The checker records what a member forgets: every ring that it adopted in a former incarnation, where it may have voted.
+A member that comes to a forced ring with a vote, and was there in a former incarnation, could give a second one.
+Operators follow the rules in `metadata.paxos.voting_rights`: a member that is given up never returns, and no other ring
+is decided or forced while a force spreads. They may force without a lost majority, and may force at a member that lags,
 or that was wiped just now.
 
-Rings have no other content than their position and voters, so that a forced ring may be made again, the very same.
+Rings have no other content than their position and voters, so that a forced ring may be created again identically.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ class World:
         self.genesis = RingValue("c" * 32, 0, 1, numbers, b"")
         memory = self.random.choice((Memory.WHOLE, Memory.LOST))
         self.chains = {number: RingChain(number, LedgerState(self.genesis, memory)) for number in numbers}
-        """Of those that are alive."""
+        """The votes of the running members."""
         self.asking: dict[int, RecoveryRound] = {}
         self.former: dict[int, set[RingId]] = {number: set() for number in numbers}
-        """Member → the rings that it stood at in incarnations which it knows nothing of."""
+        """For each member, the rings that it adopted in incarnations which it has forgotten."""
         self.incarnation: dict[int, set[RingId]] = {number: set() for number in numbers}
-        """The same of its present incarnation."""
+        """For each member, the rings that it adopted in its present incarnation."""
         self.kept: dict[Memory, int] = dict.fromkeys(Memory, 0)
         """How many members came to a forced ring with which memory."""
         self.told = 0
-        """How many of them were told of more than one force at once, and have a vote."""
+        """How many of those members learned of several forces at once, and have a vote."""
 
     def pick(self) -> int:
         return self.random.choice(list(self.chains))
@@ -66,7 +66,7 @@ class World:
         ]
         self.random.choices([action for _, action in actions], [weight for weight, _ in actions])[0]()
 
-    # --- what happens ---
+    # --- Events.
 
     def wipe(self) -> None:
         number = self.pick()
@@ -115,12 +115,12 @@ class World:
         self.incarnation[number].add(chain.ring.id)
 
     def decide(self) -> None:
-        """One attempt, which some voters do not hear of."""
+        """Run one proposal attempt, which some voters do not receive."""
         number = self.pick()
         chain = self.chains[number]
         base = chain.ring
         if base.forced < max(other.ring.forced for other in self.chains.values()):
-            return  # The operators' word: not while a force spreads.
+            return  # Operators do not do this while a force spreads.
         if number not in base.voters or chain.memory in (Memory.LOST, Memory.ABSTAINING):
             return
         heard = [to for to in base.voters if to == number or (to in self.chains and self.random.random() < 0.8)]
@@ -150,7 +150,7 @@ class World:
             alive = [voter for voter in other.ring.voters if voter in self.chains]
             ahead = other.ring.position > ring.position
             if other.ring.forced > ring.forced or (ahead and 2 * len(alive) > len(other.ring.voters)):
-                return  # The operators' word: others could decide.
+                return  # Operators do not force while the others could decide.
         version = ring.version + FORCED_VERSIONS
         done(chain.force(RingValue(ring.cluster_id, ring.forced + 1, version, survivors, b"")))
         self.incarnation[number].add(chain.ring.id)

@@ -1,4 +1,5 @@
-"""Gossip agrees with a brute-force model: the merge is a maximum, versions only rise, and all nodes converge."""
+"""Gossip agrees with a brute-force model: a merge keeps the newest state, versions only rise, and all nodes
+converge."""
 
 from __future__ import annotations
 
@@ -71,7 +72,7 @@ def merge(into: StateTable, other: StateTable) -> None:
 def test_merging_gossip_states_keeps_the_newest_of_each(
     left: list[MemberState], right: list[MemberState], random: object
 ) -> None:
-    """Commutative, associative and idempotent, because it equals the maximum over all that was ever said."""
+    """The merge is commutative, associative and idempotent, because it equals the maximum of all announced states."""
     expected = twin([*left, *right])
     shuffled = [*left, *right, *left]
     random.shuffle(shuffled)  # type: ignore[attr-defined]
@@ -160,7 +161,7 @@ def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
             cluster.nodes[number].set_ring(gossip.ring, cluster.rings[gossip.ring])
         no_table_went_back()
     cluster.loss = 0.0
-    # Whoever the newest ring has removed is not told, and is no part of the agreement.
+    # Members that the newest ring has removed get no gossip, and need not agree.
     newest = max(gossip.ring for gossip in cluster.nodes.values())
     for number in sorted(cluster.nodes):
         if number not in cluster.rings[newest]:

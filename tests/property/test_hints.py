@@ -1,4 +1,4 @@
-"""The hint store against a dictionary of records, over random writes, deliveries, restarts and damage."""
+"""The hint store agrees with a dictionary of records, over random writes, deliveries, restarts and damage."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BYTES_MAX = 700
 
 
 class HintStoreMachine(RuleBasedStateMachine):
-    """`expected[home, key]` is a record, by the rules in words."""
+    """`expected[home, key]` is the record that the hint must hold."""
 
     @initialize()
     def begin(self) -> None:

@@ -1,4 +1,4 @@
-"""The running quantile against sorted samples, and budgets against a count by hand."""
+"""The running quantile agrees with sorted samples, and retry budgets agree with a plain count."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listings against the replicas' states: a walk over any records, with any bounds, misses nothing and ends."""
+"""A listing of any records, with any bounds, ends and misses no key that the replicas hold."""
 
 from __future__ import annotations
 

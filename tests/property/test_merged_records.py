@@ -1,4 +1,4 @@
-"""Streams that are merged on the fly, against a dictionary that takes in one record after the other."""
+"""Merging record streams on the fly gives the same result as merging them in a dictionary."""
 
 from __future__ import annotations
 

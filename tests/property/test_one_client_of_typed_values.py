@@ -1,4 +1,4 @@
-"""One client that waits for each answer gets those of Redis, whichever nodes it asks, and whichever one is cut off.
+"""A sequential client gets the same replies as from Redis, whichever nodes it asks, and whichever one is cut off.
 
 The nodes' clocks differ by up to two seconds, and each write may go to a node that has missed the last ones.
 """

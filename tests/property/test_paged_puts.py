@@ -1,4 +1,4 @@
-"""Puts of whole values on paged collections against the same puts on unpaged ones."""
+"""Puts of whole values have the same effect on paged and on unpaged collections."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class Key:
             return
         record, expected = decode_record(made[1]), decode_record(model[1])
         assert self._shown(self.plain(record), before) == self._shown(expected, before)
-        if layout.is_paged(record):  # Also the order by score and the summaries are those of these members.
+        if layout.is_paged(record):  # The order by score and the summaries must also match these members.
             pages = self.storage.pages.of(self.key)
             assert layout.split(pages, record.elements, 0)[1] == layout.split(pages, expected.elements, FANOUT)[1]
         assert (made[0].siblings, made[2:]) == (model[0].siblings, model[2:])

@@ -1,7 +1,7 @@
-"""The peer port against bytes that no Quorate node would send.
+"""The peer port survives bytes that no Quorate node would send.
 
-Whatever comes, a connection answers with a refusal or is closed; nothing is raised into the loop, nothing is delivered
-to the handler that was not sent by a known peer, and no memory is taken for what is merely declared.
+The connection is refused or closed. No exception reaches the loop, only messages of known peers reach the handler, and
+declared lengths allocate no memory.
 """
 
 from __future__ import annotations
@@ -252,7 +252,7 @@ def test_a_connection_that_is_sending_needs_no_pings() -> None:
 
 
 def test_our_own_stall_does_not_disconnect_a_peer() -> None:
-    """This process was stopped for an hour: one tick is late by an hour, then what had arrived is read."""
+    """This process was stopped for an hour. One tick runs late, and then the data that had arrived is read."""
     endpoint = authenticated()
     for _ in range(5):
         endpoint.connection.tick()

@@ -1,7 +1,8 @@
-"""Production's way of making versions against exact histories: which dots it gives out, and what contexts say.
+"""The dots and contexts that a node issues agree with exact causal histories.
 
 Three nodes' real record stores, one key for each example, no messages: the test moves records about, loses them, and
-sets a store back to an older state after an unclean stop. The judge (`causal_graph`) knows each event's whole past.
+sets a store back to an older state after an unclean stop. The reference model (`causal_graph`) knows each event's whole
+past.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from tests.unit.small_cluster import SmallCluster
 
 STORES = 3
 
-# (what, at which store, from which store or which of the readings so far)
+# (action, store, source store or index of an earlier read)
 Step = tuple[str, int, int]
 KINDS = ("put", "plain", "beside", "go on", "go on", "send", "send", "read", "forget", "unclean stop", "snapshot")
 steps = st.lists(
@@ -47,13 +48,13 @@ def cluster() -> SmallCluster:
 
 @dataclass
 class Copy:
-    """What one store has of the key, beside its exact history."""
+    """One store's state of the key, and its exact history."""
 
     records: RecordStore
     new_versions: NodeVersions
     known: History = NOTHING
     incarnations: int = 1
-    """How often it has begun without its memory of the key."""
+    """How often the store has started without its record of the key."""
     earlier: list[tuple[Any, History]] = field(default_factory=list)
 
 
@@ -69,7 +70,7 @@ class Story:
         self.siblings_max = 1
         self.readings: list[tuple[Context, History]] = [(EMPTY_CONTEXT, NOTHING)]
         self.own: list[tuple[Context, History]] = [(EMPTY_CONTEXT, NOTHING)] * STORES
-        """What the last put through each store has given: the context of a writer that goes on from its own put."""
+        """The context that the last put through each store returned, which a writer can use for its next put."""
 
     def record(self, copy: Copy) -> Record | None:
         stored = copy.records.read(self.key)
@@ -99,7 +100,7 @@ class Story:
             self.copies[target].known |= self.copies[source].known
 
     def forget(self, place: int) -> None:
-        """The partition moved away and comes back, or the record was damaged."""
+        """Lose the record, as if the partition had moved away and back, or the record was damaged."""
         copy = self.copies[place]
         stored = copy.records.read(self.key)
         if stored is not None and copy.records.remove(self.key, stored[0], _ignore, None):
@@ -117,7 +118,7 @@ class Story:
         copy.known, copy.incarnations = known, copy.incarnations + 1
 
     def stop_uncleanly(self, place: int, steps_back: int) -> None:
-        """As a start after a lost machine does: no marker from before is trusted."""
+        """Trust no earlier epoch marker, like a start after a machine failure."""
         self.set_back(place, steps_back)
         epochs = self.stores[place].epochs
         epochs.floor = epochs._counter.next_epoch

@@ -1,4 +1,4 @@
-"""Ranges of keys that share a tag, against a dictionary: nothing acknowledged is missing, and nothing else is there."""
+"""Range reads of keys that share a tag agree with a dictionary: they return exactly the acknowledged keys."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_range_returns_exactly_the_written_keys(
     records_max: int,
     page_bytes: int,
 ) -> None:
-    """With any one replica down while half of the writes are made. When they are read, it may be back without them."""
+    """One replica is down during half of the writes. It may be back without them when they are read."""
     cluster = SmallCluster(partitions=4)
     cluster.put(1, b"{bob}a", b"of another tag")
     cluster.put(1, b"a{alice}", b"not at the beginning")

@@ -1,4 +1,4 @@
-"""Comparing two listings against the plain definition of what two replicas have to tell each other."""
+"""The comparison of two listings finds exactly the records that two replicas must exchange."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_exactly_the_differing_records_are_transferred(
 def test_any_split_into_ranges_brings_both_replicas_to_the_union(
     one: dict[bytes, int], other: dict[bytes, int], cuts: list[bytes]
 ) -> None:
-    """With the larger digest for the merged record: after all ranges both hold the same."""
+    """The merged record is modelled by the larger digest. After all ranges, both replicas hold the same."""
     expected = {key: max(one.get(key, 0), other.get(key, 0)) for key in one | other}
     after = b""
     for upto in [*sorted(set(cuts)), b""]:

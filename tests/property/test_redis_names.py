@@ -1,5 +1,5 @@
 """Any bytes that Redis takes as a key work here: each name comes back as it was sent, and has the slot that cluster
-clients compute for it. The twin is a dict from name to value, which is what Redis is."""
+clients compute for it. The reference model is a dict from name to value."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ parts = st.sampled_from(
     [b"", b"default", b"carts", b"a", b"1", b"*", b"[b]", b"\\", b"{t}", b"\x00", b"\r\n", b"b" * 65]
 )
 names = st.lists(parts | st.binary(max_size=3), max_size=5).map(b":".join)
-"""With colons and `default` in any place."""
+"""Key names with colons and `default` in any position."""
 
 
 def scan(session: Session, *options: Any) -> list[bytes]:

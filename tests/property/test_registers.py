@@ -27,12 +27,12 @@ from tests.property.register_twin import atomic_history, brute_force
 from tests.sampling import examples
 
 TIMES = 8
-"""Few, so that many operations meet in one moment."""
+"""Few distinct times, so that many operations overlap."""
 
 
 @st.composite
 def operations(draw: st.DrawFn, kinds: tuple[Kind, ...], value: int) -> Operation:
-    """Any operation at all, about the values None and 1 to 3; a write is of `value`, if that is not 0."""
+    """An arbitrary operation on the values None and 1 to 3. A write stores `value`, unless that is 0."""
     kind = draw(st.sampled_from(kinds))
     invoked_us = draw(st.integers(0, TIMES))
     length_us = draw(st.integers(0, TIMES // 2))

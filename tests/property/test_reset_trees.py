@@ -1,4 +1,4 @@
-"""Marks in trees against marks in the record: the same writes and merges must give the same replies and values."""
+"""Reset markers in trees and in the record give the same replies and values after the same writes and merges."""
 
 from __future__ import annotations
 

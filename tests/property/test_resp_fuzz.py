@@ -1,4 +1,4 @@
-"""The client port against whatever bytes there are."""
+"""The client port survives arbitrary bytes."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_splitting_the_input_changes_nothing_and_the_reference_parser_agrees(dat
 @examples(75, suppress_health_check=[HealthCheck.too_slow])
 @given(streams, st.lists(st.integers(0, 5000), max_size=4), st.booleans(), st.booleans())
 def test_any_bytes_get_well_formed_replies(data: bytes, cuts: list[int], password: bool, resp3: bool) -> None:
-    """No exception, one reply a command, and the server still serves the next client."""
+    """The server raises no exception, sends one reply for each command, and still serves the next client."""
     session = Session(password="secret" if password else None, value_bytes_max=200)
     if resp3 and not password:
         session.call("HELLO", 3)

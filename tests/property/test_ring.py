@@ -1,4 +1,4 @@
-"""The ring's promises over 1 to 50 members, any weights, hosts and zones, and any joins and leaves."""
+"""The ring's invariants hold for 1 to 50 members, any weights, hosts and zones, and any joins and leaves."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_a_series_of_membership_changes_keeps_the_ring_balanced(
 @examples(10)
 @given(changes())
 def test_partition_assignment_depends_only_on_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
-    """Whatever the order in which a node lists the members, it computes the same owners; and claim settles at once."""
+    """A node computes the same owners in whatever order it lists the members, and a second `claim` changes nothing."""
     before, after = change
     previous = create_ring(CLUSTER, before, 128).owners
     owners = claim(previous, after, 128, 3)
@@ -162,14 +162,14 @@ def test_members_of_an_uneven_zone_share_its_load_evenly() -> None:
 
 
 def walk_around(ring: Ring, partition: int) -> list[int]:
-    """The walk as it is defined: once around the ring, from place to place."""
+    """The reference walk: once around the ring, one position at a time."""
     numbers = [member.number for member in ring.members]
     around = [ring.owners[(partition + step) % ring.partitions] for step in range(ring.partitions)]
     return list(dict.fromkeys(around + sorted(numbers)))
 
 
 def three_passes(ring: Ring, walk: list[int]) -> list[int]:
-    """The order of the members, as it is defined: each pass over the whole walk."""
+    """The reference order of the members, in which each pass covers the whole walk."""
     chosen: list[int] = []
     for zones_too, hosts_too in ((True, True), (False, True), (False, False)):
         for number in walk:

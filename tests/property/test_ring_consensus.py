@@ -1,8 +1,8 @@
 """Ring consensus is safe in every order of events in the smallest case, and in thousands of random fault schedules.
 
-The smallest case is exhausted: three voters, two proposers, and a set of messages from which any may arrive at any
-time, again, or never; so all losses, duplicates and orders are in it. The larger ones are drawn from seeds
-(`ring_network`). Planted bugs show that both would see.
+The smallest case is searched exhaustively: three voters, two proposers, and a set of messages from which any may arrive
+at any time, again, or never; so all losses, duplicates and orders are in it. The larger ones are drawn from seeds
+(`ring_network`). Planted bugs show that both searches find violations.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ def first_world() -> World:
 
 
 def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | None:
-    """The world after one message has arrived; None if that is the same world. `lasting` false: nothing is saved."""
+    """Return the state after one message has arrived, or None if it is unchanged. With `lasting` false, no vote is
+    saved."""
     sender, to, message = event
     if isinstance(message, rc.Prepare | rc.Accept):
         chain = RingChain(to, world.states[to])
@@ -77,7 +78,7 @@ def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | N
         state = held.state_to_sync()
         states = world.states if state is None or not lasting else {**world.states, to: state}
         if isinstance(held.saved(), rc.Refusal):
-            return None  # an attempt that is refused merely goes on less far
+            return None  # a refused attempt only ends earlier
         return World(states, world.proposers, world.messages | {(to, sender, held.saved())})
     if world.proposers[to].outcome is not None:
         return None
@@ -126,7 +127,7 @@ def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch
         explore()
 
 
-# --- Bad days ------------------------------------------------------------------------------------------------------
+# --- Random faults.
 
 
 @pytest.mark.parametrize("block", first_of(range(16)))
@@ -229,7 +230,7 @@ def sound(network: Network) -> None:
 PLANTED: Final = [
     (half_is_enough, sound, 100),
     (majority_of_the_wrong_version, sound, 400),
-    pytest.param(the_lowest_vote_wins, sound, 600, marks=pytest.mark.slow),  # 7 s
+    pytest.param(the_lowest_vote_wins, sound, 600, marks=pytest.mark.slow),  # These seeds take about 7 s.
     (votes_are_overlooked, sound, 100),
     (promises_do_not_bind, sound, 100),
     (votes_on_an_older_ring, sound, 100),

@@ -1,4 +1,4 @@
-"""Transitions lose nothing: every order of events in small models, many in larger ones, and brute-force twins."""
+"""Ring transitions lose no write: in every order of events in small models, and in many orders in larger ones."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
     ids=planted,
 )
 def test_each_planted_bug_is_found(mistakes: Mistakes) -> None:
-    """So every part of the rule is needed, down to the last confirmation and the last source."""
+    """Every part of the rule is needed, down to the last confirmation and the last source."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
@@ -146,7 +146,7 @@ def test_random_schedules_also_find_the_planted_bugs(mistakes: Mistakes) -> None
 
 @pytest.mark.parametrize("quorum", [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
 def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) -> None:
-    """3 acknowledged a write and was never heard of again. With W = 1 the write may be lost, and was given up."""
+    """Node 3 acknowledged a write and never returned. With W = 1, the operator accepts that the write may be lost."""
     model = Model(chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
     for version in range(4):
         if version == 0 and quorum.w == 1:

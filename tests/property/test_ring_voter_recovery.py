@@ -1,9 +1,9 @@
-"""A voter loses its disk in the middle of two attempts, and comes to vote again: in every order of events.
+"""A voter loses its disk in the middle of two attempts, and later votes again. The tests try every order of events.
 
-Three voters, of which 1 and 2 each try to have a ring decided, and 3 is wiped once. Messages stay in the world for
-ever and may arrive at any time, again, or never: also those of 3's former incarnation. 1 and 2 do not hear each other's
+Three voters, of which 1 and 2 each try to have a ring decided, and 3 is wiped once. Messages stay deliverable forever
+and may arrive at any time, again, or never: also those of 3's former incarnation. 1 and 2 do not hear each other's
 first question, so both want 3's promise, which is where it matters what 3 forgot. (If they may, there are 247,052
-worlds, in which no second ring is decided either.) Planted bugs show that each part of what lets 3 vote again is
+states, in which no second ring is decided either.) Planted bugs show that each part of what lets 3 vote again is
 needed.
 """
 
@@ -39,13 +39,13 @@ Mail = tuple[int, int, Any]
 @dataclass(frozen=True)
 class World:
     states: tuple[LedgerState, ...]
-    """Of the voters 1, 2 and 3: what they know, which is always durable here."""
+    """The state of voters 1, 2 and 3, which is always durable here."""
     proposers: tuple[Proposer, Proposer]
     messages: tuple[Mail, ...]
-    """Each once, in the order in which they were sent first."""
+    """The messages, each once, in the order in which they were first sent."""
     wiped: bool = False
     answers: frozenset[tuple[int, rc.RecoveryAnswer]] = frozenset()
-    """What 3 was told since it lost its memory."""
+    """The answers that voter 3 has received since it lost its disk."""
 
     def key(self) -> Any:
         told = tuple(
@@ -108,7 +108,7 @@ def after(world: World, event: Event) -> World | None:
     if event[0] == "ask":
         outcome = world.proposers[event[1] - 1].outcome
         if outcome is not None and outcome.ring is not None:
-            return None  # It has learned the ring that it made decided, and tells of that.
+            return None  # The proposer has adopted the ring that it got decided, and announces it.
         answer = world.chain(event[1]).on_recovery_question(QUESTION)
         return replace(world, answers=world.answers | {(event[1], answer)})
     recovery = RecoveryRound(WIPED, BASE, QUESTION.nonce)
@@ -135,7 +135,7 @@ def deliver(world: World, sender: int, to: int, message: Any) -> World | None:
         )
         following = world.saved(to, held)
         if isinstance(held.saved(), rc.Refusal):
-            return None  # An attempt that is refused merely goes on less far.
+            return None  # A refused attempt only ends earlier.
         return replace(following, messages=world.sent([(to, sender, held.saved())]))
     if world.proposers[to - 1].outcome is not None:
         return None

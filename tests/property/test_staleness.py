@@ -1,4 +1,4 @@
-"""Staleness: the trials against brute force and closed forms, and the histograms against the samples they hold."""
+"""The staleness trials agree with brute force and closed forms, and the histograms agree with their samples."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def exact_shares(
 
 
 def readings(n: int) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """Who coordinates a read, and in which order it asks the others; -1 is the writer."""
+    """The coordinator of a read, and the order in which it asks the others. -1 is the writer."""
     for reader in range(n - 1):
         for asked in itertools.permutations([-1, *(other for other in range(n - 1) if other != reader)]):
             yield reader, asked

@@ -1,4 +1,4 @@
-"""Tallies against a brute-force twin that looks at the whole history each time (SOSP 2007, §4.5)."""
+"""Quorum tallies agree with a brute-force model that inspects the whole history each time (SOSP 2007, §4.5)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_a_get_succeeds_with_r_consistent_answers_and_fails_only_when_that_is_im
             break
         counts = member in tally.awaited or member in answered
         if answer == "fail":
-            # An answer that needs no further word from its member stands, whatever becomes of the member.
+            # A complete answer still counts after its member has failed.
             counts = counts and (member not in answered or answered[member] not in bodies)
             verdict = tally.on_failed(member)
             if counts:

@@ -40,7 +40,7 @@ def replicated(draw: st.DrawFn) -> list[Record]:
 
 
 def is_dead(sibling: Sibling, horizon_ms: int) -> bool:
-    """The plain definition, as the reference."""
+    """The reference implementation, which follows the definition directly."""
     if sibling.kind == TOMBSTONE:
         return sibling.time >> 16 < horizon_ms
     return sibling.expiry_ms != 0 and sibling.expiry_ms < horizon_ms and sibling.time >> 16 < horizon_ms
@@ -73,7 +73,9 @@ def test_replicas_converge_whichever_collects_first(records: list[Record], horiz
             for one in (left, after_collection(left, horizon_ms)):
                 for other in (right, after_collection(right, horizon_ms)):
                     if one is None or other is None:
-                        continue  # Removed whole: that needs the proof, and is judged below.
+                        # The whole record is removed. That needs the replicas' confirmation, which the tests below
+                        # cover.
+                        continue
                     merged = sync(one, other)
                     assert merged.clock == sync(left, right).clock
                     assert after_collection(merged, horizon_ms) == expected
@@ -123,7 +125,7 @@ def test_every_collected_write_is_earlier_than_the_collection_timestamp(records:
             assert not may_be_collected(record, 0)
 
 
-# --- the world ---
+# --- The model.
 
 GRACE_MS = 100
 FLIGHT_MS = 10

@@ -1,4 +1,4 @@
-"""Stamps against a twin that remembers every proof: who missed a collection finds out, and nobody else is accused."""
+"""A store that missed a tombstone collection detects that, and no other does. The reference model keeps every proof."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sampling import examples
 
 MEMBERS = (1, 2, 3)
 FOUNDER = 1
-"""The others joined later. Set back to before that, it is the whole cluster by its own ring."""
+"""The founder's number. The others joined later, so in its oldest ring the founder is the whole cluster."""
 PARTITIONS = (0, 1)
 
 member = st.sampled_from(MEMBERS)
@@ -76,7 +76,7 @@ class Stores(RuleBasedStateMachine):
             if len(proof.confirmed_by) < len(MEMBERS):
                 return
             if any(proof not in twin.took_part for twin in self.twins.values()):
-                return  # Set back since: it does not remember the first question.
+                return  # The store was restored since, and does not remember the first request.
             for number in reached:
                 self.stores[number].conclude(proof.partitions, proof.stamp)
             proof.removed |= len(reached) == len(MEMBERS)

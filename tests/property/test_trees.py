@@ -1,4 +1,4 @@
-"""Hash trees against a brute-force twin: whatever happens in whatever order, a tree that is ready is exact."""
+"""Hash trees agree with a brute-force model: a tree that is ready is exact, after any events in any order."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class TreesMachine(RuleBasedStateMachine):
     @initialize(cached=st.booleans(), damaged_max=st.sampled_from([1, 100]))
     def begin(self, cached: bool, damaged_max: int) -> None:
         self.patches = [
-            # A step of the walk is one record, so that much can happen between two of them.
+            # Each scan step covers one record, so that many events can happen between two steps.
             patch.object(trees_module, "SCAN_RECORDS_PER_OPERATION", 1),
             patch.object(trees_module, "TOKENS_PER_STEP_MAX", 1),
             patch.object(trees_module, "DAMAGED_KEYS_MAX", damaged_max),
@@ -87,7 +87,7 @@ class TreesMachine(RuleBasedStateMachine):
                 patched.stop()
 
     def changed(self, key: bytes) -> None:
-        """Note what is queued under `key`: that cannot be damaged yet."""
+        """Record the write that is queued under `key`, which cannot be damaged yet."""
         for _, stored in self.node.storage.commits.queued_between(key, key + b"\x00"):
             assert stored is not None
             self.digests[key] = unpack(key, stored)[0]
@@ -208,7 +208,7 @@ class TreesMachine(RuleBasedStateMachine):
             held = {key: digest for key, digest in self.digests.items() if not absent(key)}
             found = differing(self.node, held)
             if found and self.forgetful:
-                # Which of the damaged records it has found and forgotten again, the node cannot tell.
+                # The node does not record which damaged records it has found and forgotten again.
                 for absent_keys in subsets(sorted(self.whole)):
                     found = differing(self.node, {key: held[key] for key in held if key not in absent_keys})
                     if not found:

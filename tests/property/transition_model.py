@@ -2,8 +2,8 @@
 
 The rules come from the code under test: who is read and written, what an acknowledgement counts for, when a copy is
 filled and when a stage may follow. The model adds what a cluster does around them, and nothing that would help: nodes
-take over versions when they like and skip some; a coordinator goes by any version, however old; messages arrive late or
-never; a node drops its copy, without handing anything over, the moment that it may.
+adopt versions at any time and skip some; a coordinator uses any version, however old; messages arrive late or never; a
+node drops its copy, without handing anything over, the moment that it may.
 
 A read is not an event. Whether one *could* miss a write is asked of every state: is there a decided version by which R
 replicas would answer, of which none has the write? Replies that come later can only know more, and refuse more.
@@ -45,26 +45,26 @@ class Mistakes:
     write_only: int | None = None
     """Only this side (0: before, 1: after) must acknowledge."""
     read_either: bool = False
-    """Readers ask whom they like of both sides."""
+    """Readers may ask any replicas of both sides."""
     sources_short: int = 0
-    """A newcomer counts as filled from so many replicas fewer."""
+    """A newcomer counts as filled with this many sources too few."""
     one_source: bool = False
     sources_unconfirmed: bool = False
-    """A newcomer is compared with replicas that still go by the older ring."""
+    """A newcomer is compared with replicas that still use the older ring."""
     confirmations_short: int = 0
-    """The last stage is decided with so many confirmations fewer."""
+    """The last stage is decided with this many confirmations too few."""
     unfenced: bool = False
     """Replicas carry out requests of older versions."""
     early_drop: bool = False
-    """A node that goes drops its copy at once."""
+    """A leaving node drops its copy immediately."""
     stale_fill: bool = False
-    """That a newcomer was filled for an earlier plan is good enough."""
+    """A newcomer that was filled for an earlier plan counts as filled."""
     newcomers_only: bool = False
     """Replicas of both sides are not filled although the plan changes n, r or w."""
     filled_short: int = 0
-    """So many filled replicas fewer are enough where the plan changes n, r or w."""
+    """A plan that changes n, r or w proceeds with this many filled replicas too few."""
     one_w: bool = False
-    """A write needs the W of the side before on both sides."""
+    """A write needs only the old W on both sides."""
 
 
 RIGHT = Mistakes()
@@ -78,7 +78,7 @@ def planted(mistakes: object) -> str:
 
 
 Action = tuple[str, int, int]
-"""(what, node or write, node)."""
+"""(action, node or write, node)."""
 
 
 def member(number: int) -> Member:
@@ -143,13 +143,13 @@ class State:
     decided: int
     """Index of the newest version that exists."""
     versions: tuple[int, ...]
-    """Of each node: the index of the version it goes by. Number 0 is nobody."""
+    """For each node, the index of the version that it uses. Node number 0 is unused."""
     compared: tuple[int, ...]
-    """Of each node: whom it was compared with for the plan it goes by, as a mask."""
+    """For each node, a mask of the nodes that it was compared with for its current plan."""
     filled: tuple[int, ...]
-    """Of each node: the version of the plan that it last was filled for."""
+    """For each node, the version of the last plan that it was filled for."""
     writes: tuple[tuple[int, int, int], ...]
-    """Index of its version, who has accepted it, who has it."""
+    """For each write: the index of its version, the nodes that accepted it, and the nodes that hold it."""
 
 
 class OnePartition(JointPlacements):
@@ -203,7 +203,7 @@ class Model:
         )
 
     def actions(self, writes: int) -> list[Action]:
-        """Everything that can ever happen; `step` says whether it can now."""
+        """Return all possible actions. `step` decides whether one is possible in a given state."""
         found: list[Action] = [("decide", 0, 0)]
         found += [("adopt", node, skip) for node in self.nodes for skip in (1, 2, 3)[: len(self.rings) - 1]]
         changing = any(terms.former is not None for terms in self.terms)
@@ -275,7 +275,7 @@ class Model:
         transition = self.rings[version].transition
         placed = self.served[version]
         if transition is None or state.compared[node] >> source & 1 or state.filled[node] == transition.began:
-            return None  # What a filled node learns beyond that can only help.
+            return None  # Further data at a filled node could only help, so it is not modelled.
         before, after = placed.sides[0], placed.sides[-1]
         confirmed = self.mistakes.sources_unconfirmed or self.began[state.versions[source]] == transition.began
         if node not in after or source not in before or not confirmed:

@@ -22,7 +22,8 @@ ENVIRONMENT = {name: value for name, value in conftest.ENVIRONMENT.items() if na
 
 
 def patient_variables(release: Release) -> dict[str, str]:
-    """For the environment of nodes: gives requests the time limit of a patient `Cluster`, if no setting can."""
+    """Environment variables that give requests the time limit of a patient `Cluster`, for nodes without that
+    setting."""
     if release.has_timeout_setting:
         return {}
     return {"PYTHONPATH": str(Path(__file__).with_name("patient")), "PATIENT_TIMEOUT_MS": str(PATIENT_TIMEOUT_MS)}

@@ -25,7 +25,7 @@ INSTALLATIONS = Path(os.environ.get("QUORATE_RELEASES", ROOT / "build" / "releas
 class Release:
     commit: str
     has_timeout_setting: bool = True
-    """Its nodes know `request_timeout_ms`."""
+    """True if the release's nodes support `request_timeout_ms`."""
 
     @property
     def source(self) -> Path:

@@ -33,7 +33,7 @@ import msgspec
 Facts = Iterator[tuple[str, Any]]
 PRESENT = "present"
 EMPTY = "empty"
-"""A null, or a list or object without members. It says nothing about the type."""
+"""The shape of a null, or of an empty list or object, which reveals no type."""
 
 MANY = 5
 """Stands for any number of arguments."""
@@ -67,7 +67,7 @@ def json_shape(value: Any) -> Facts:
                 yield from below("*" if KEYED_BY_DATA.fullmatch(key) else key, json_shape(item))
 
 
-# What the package declares
+# --- Facts that the package declares.
 
 
 def declared() -> Facts:
@@ -154,7 +154,7 @@ def command(found: click.Command) -> Facts:
             yield from below(name, command(found.get_command(context, name)))
 
 
-# What nodes serve
+# --- Facts that nodes serve.
 
 RESP_VALUES = (
     *("PING", "ECHO hello", "SELECT 0", "CLUSTER KEYSLOT r:k"),
@@ -282,7 +282,7 @@ def metrics(page: str) -> Facts:
         yield from ((f"{name} / labels / {label}", PRESENT) for label in re.findall(r'(\w+)="', samples))
 
 
-# What programs get
+# --- Facts that programs receive.
 
 NOT_OFFERED = re.compile(r"No such (command|option)|Got unexpected extra|Invalid value for '--workload'|--node.*,")
 """Errors of a release that lacks a command, a flag or a form of value."""

@@ -139,7 +139,7 @@ def surface(release: Release, nodes: Nodes) -> Facts:
 
 
 def breaks(old: Facts, new: Facts) -> dict[str, str]:
-    """The facts that no longer hold, with how they have changed. What lies below such a fact is left out."""
+    """The facts that no longer hold, with how they have changed. Facts nested under such a fact are left out."""
     found = {}
     skipped: tuple[str, ...] = ()
     for name, was in sorted(old.items()):

@@ -30,7 +30,7 @@ class Story:
         assert self.simulation.wait_until(self.cluster.whole, 10_000)
 
     def until_filled(self) -> None:
-        """Until every node knows that its copies can be read."""
+        """Run until every node's copies can be read."""
         assert self.simulation.wait_until(lambda: not self.cluster.bootstrap(), 20_000)
 
     def passes(self, milliseconds: float) -> None:

@@ -1,4 +1,4 @@
-"""The model of replica groups keeps its promises, and breaks them without any one of its rules."""
+"""The model of replica groups keeps its invariants, and breaks them without any one of its rules."""
 
 from __future__ import annotations
 

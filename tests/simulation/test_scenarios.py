@@ -68,7 +68,7 @@ def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
 
 
 def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
-    """The fault of riak_kv#679, with whole nodes."""
+    """This reproduces the fault of riak_kv#679 on whole nodes."""
     story = Story(nodes=3, durability="os")
     for value in (b"1", b"2", b"3"):
         story.put(1, b"k", value)
@@ -143,7 +143,7 @@ def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
 
 
 def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic() -> None:
-    """The fault of riak_core#154 and riak_kv#847."""
+    """This reproduces the fault of riak_core#154 and riak_kv#847."""
     story = Story(nodes=5, durability="os")
     key = story.key_without_replica(4)
     home, coordinator, _ = story.replicas(key)
@@ -177,7 +177,7 @@ def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -
 
 
 def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
-    """2 | 3 with W=2 through fallbacks; afterwards concurrent updates are siblings on every replica."""
+    """In a partition of two and three nodes, W=2 is met through fallbacks. Concurrent updates then become siblings."""
     story = Story(nodes=5, durability="os")
     left, right = (1, 2), (3, 4, 5)
     for a in left:

@@ -33,7 +33,7 @@ AFTER_MS = (5.0, 0.0, 1.0, 20.0)
 
 
 class Cluster(Story):
-    """Three nodes on slow links, of which node 1 has measured its own."""
+    """Three nodes on slow links. Node 1 has measured the delays of its links."""
 
     def __init__(self, delays_ms: dict[tuple[int, int], tuple[float, float]]) -> None:
         """`delays_ms` has, for each link, its minimum delay and the mean of an exponential extra delay."""

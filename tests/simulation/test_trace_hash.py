@@ -1,4 +1,4 @@
-"""A seed gives the same trace in any process, whatever its string hashes. Different seeds give different traces."""
+"""A seed gives the same trace in any process, whatever its hash seed. Different seeds give different traces."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def test_delete_removes_the_current_value(shared_cluster: Cluster) -> None:
     shared_cluster.output("put", "tour", "carol", "here")
     shared_cluster.output("delete", "tour", "carol", node=2)
     shared_cluster.output("get", "tour", "carol", node=3, code=4)
-    # A delete that has seen less than there is leaves the rest.
+    # A delete with an older context keeps the values that it has not seen.
     old = shared_cluster.output("put", "tour", "carol", "again").decode().strip()
     shared_cluster.output("put", "tour", "carol", "newer", "--context", old)
     shared_cluster.output("delete", "tour", "carol", "--context", old)

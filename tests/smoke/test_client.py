@@ -41,9 +41,9 @@ def test_a_key_can_be_absent_deleted_and_created_again(db: quorate.Client) -> No
     bucket.delete("k", context=bucket.put("k", 1))
     assert not bucket.get("k")
     for value in (1, 2):
-        bucket.put("k", value, context="")  # The empty context: beside what is there.
+        bucket.put("k", value, context="")  # The empty context adds a sibling.
     assert len(bucket.get("k")) == 2
-    bucket.delete("k")  # Without a context: everything.
+    bucket.delete("k")  # A put without a context replaces all siblings.
     deleted = bucket.get("k")
     assert not deleted
     bucket.put("k", 2, context=deleted.context)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.integration
 
 
 def wait_for_table(cluster: Cluster, node: int) -> None:
-    """Until the node serves and has the ring with the table's bucket."""
+    """Wait until the node serves and has the ring with the table's bucket."""
     waiter = SESSION.client("dynamodb", **options(cluster, node)).get_waiter("table_exists")
 
     def exists() -> bool:

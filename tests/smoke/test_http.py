@@ -46,7 +46,7 @@ def test_the_largest_value_goes_through_every_node(shared_cluster: Cluster) -> N
     path = "/v1/buckets/large/keys/value?timeout_ms=30000"
 
     def decided(number: int, method: str, body: bytes | None = None) -> Reply:
-        """On a busy machine, so large a value can keep a node silent until its peers disconnect."""
+        """On a busy machine, such a large value can keep a node silent until its peers disconnect."""
         reply = ask(shared_cluster, number, method, path, body)
         if reply.status in (503, 504):
             raise Unavailable(reply.json()["detail"])

@@ -1,4 +1,4 @@
-"""A bucket in memory that loads can be run against, and a cluster that has no other."""
+"""An in-memory bucket for benchmark loads, and a fake cluster that holds it."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ def test_a_phase_is_over_when_the_last_process_is() -> None:
 
 def test_outcomes_are_counted_in_the_window_in_which_they_were_due() -> None:
     found = PhaseRecorder("mixed", 2.0)
-    found.succeeded(0.5, "put", 3.0)  # It ended in the next window, and its user was waiting in this one.
+    found.succeeded(0.5, "put", 3.0)  # The operation ended in the next window, but was due in this one.
     found.succeeded(1.9, "get", 0.001)
     found.failed(6.0, "put", "Unavailable")
     found.failed(7.9, "get", "Overloaded")

@@ -1,4 +1,5 @@
-"""Short runs of the fuzzers that have caps on time and memory. Each has a process of its own, which Lua could end."""
+"""Short runs of the fuzzers that have caps on time and memory. Each runs in a separate process, because Lua could crash
+it."""
 
 from __future__ import annotations
 

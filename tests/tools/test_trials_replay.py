@@ -66,7 +66,7 @@ def disks(tmp_path: Path) -> Disks:
 
 
 def acked(w: int, strict: bool = True) -> WriteEntry:
-    """The write, acknowledged just now."""
+    """Return the write, as acknowledged just now."""
     ack = Ack(0, now_us() + 1, {ACTOR: 1})
     return WriteEntry(0, KEY, b"one", operation=9, w=w, strict=strict, acks=[ack])
 

@@ -25,7 +25,7 @@ def filled(cluster: SmallCluster, number: int) -> bool:
 def come_back_empty(cluster: SmallCluster, number: int) -> None:
     cluster.wipe(number)
     cluster.join(number)
-    cluster.world.run(10)  # It is told the buckets' properties.
+    cluster.world.run(10)  # The node receives the buckets' properties.
 
 
 def noted(cluster: SmallCluster, number: int) -> bool:

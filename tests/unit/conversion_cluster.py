@@ -16,7 +16,7 @@ from tests.unit.membership_cluster import MembershipCluster
 
 class ConversionCluster(MembershipCluster):
     stalled = False
-    """True: no member can finish its walk."""
+    """If true, no member can finish its conversion scan."""
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         if not (self.stalled and isinstance(message, HoldsAsk)):

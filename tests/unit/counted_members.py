@@ -43,7 +43,7 @@ def do(cluster: MembershipCluster, node: int, line: str) -> Any:
 
 
 def forget(cluster: MembershipCluster, node: int) -> None:
-    """As if the writes had not arrived, and their hints were lost."""
+    """Drop the writes and their hints, as if they had never arrived."""
     key, engine = cluster.nodes[node].pages(b"b", b"k").key, cluster.engines[node]
     cluster.kill(node)
     engine.data = {place: value for place, value in engine.data.items() if key not in place[1]}

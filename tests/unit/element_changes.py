@@ -40,7 +40,7 @@ def increment(amount: float = 1) -> Change:
 
 
 def held(cluster: SmallCluster, node: int = 1, key: bytes = b"k") -> Any:
-    """What a reader sees: a dict, a text, or None."""
+    """Return what a reader sees: a dict, a text, or None."""
     result = cluster.get(node, key)
     assert isinstance(result, GetResult), result
     if result.collection is not None:

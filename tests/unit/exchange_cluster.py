@@ -117,7 +117,7 @@ def names(count: int, prefix: bytes = b"k") -> list[bytes]:
 
 
 def diverged(seed: int, count: int = 300, partitions: int = 4) -> SmallCluster:
-    """Two replicas of `count` keys that differ in every way that there is."""
+    """Return two replicas of `count` keys that differ in every possible way."""
     rng = random.Random(seed)
     cluster = SmallCluster(size=2, partitions=partitions)
     for key in names(count):

@@ -1,8 +1,8 @@
-"""A cluster of nothing but gossip: rounds in a seeded order, with messages lost, and every byte counted.
+"""A cluster that runs only gossip: rounds in a seeded order, with messages lost, and every byte counted.
 
 In a round each node begins one conversation, in an order drawn anew, and a conversation ends before the next begins:
-its messages take milliseconds, a round takes a second. Messages pass through their encoding. A node that hears of a
-newer ring fetches it at once from the one that told it, if none of the two messages that this takes is lost.
+its messages take milliseconds, a round takes a second. Messages pass through their encoding. A node that learns of a
+newer ring fetches it immediately from the sender, unless the request or the reply is lost.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class Session:
         """A connection ends with its writer."""
 
     async def ask(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Reply:
-        """Send one request. Its target is `path` as it stands."""
+        """Send one request, with `path` as its unmodified target."""
         url = URL(f"http://127.0.0.1:{self.port}{path}", encoded=True)
         async with self.client.request(method, url, data=body, headers=headers, allow_redirects=False) as response:
             return Reply(response.status, response.headers, await response.read())
@@ -58,20 +58,20 @@ class Session:
         return await self.ask("POST", path, msgspec.json.encode(document), {"Content-Type": "application/json"})
 
     async def raw(self, data: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection of its own, on which `data` has been sent."""
+        """Open a separate connection, and send `data` on it."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         self._writers.append(writer)
         writer.write(data)
         return reader, writer
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Let the loop turn until `holds`."""
+        """Run the loop until `holds` is true."""
         async with asyncio.timeout(EVENT_TIMEOUT_S):
             while not holds():  # noqa: ASYNC110 - a turn of the loop is what is waited for
                 await asyncio.sleep(0)
 
     def pass_time(self, seconds: float) -> None:
-        """Move the clock, and have the server look at its connections."""
+        """Advance the clock, and let the server check its connections' timeouts."""
         self.clock.monotonic += seconds * 1000
         self.scheduler.fire_timers()
 

@@ -15,7 +15,7 @@ SERIALISED = BucketProperties(conflicts="none", strict=True)
 
 
 class Clients:
-    """`servers[number]` is that of a node."""
+    """`servers[number]` is the Redis server of that node."""
 
     def __init__(self, size: int = 1, defaults: BucketProperties = SERIALISED, **options: Any) -> None:
         self.cluster = SmallCluster(size, defaults=defaults, **options)

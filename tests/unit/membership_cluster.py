@@ -1,4 +1,4 @@
-"""A small cluster whose members change: candidates that wait, operators' commands, and what must hold afterwards."""
+"""A small cluster whose members change, with joining nodes, operator commands and consistency checks."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ JOIN = MembershipChange("join", "n4")
 
 
 class MembershipCluster(SmallCluster):
-    """Nodes can wait to join; they are members, and run as such, as soon as a ring says so."""
+    """A cluster in which nodes can wait to join. They start as members as soon as a ring includes them."""
 
     in_haste = True
-    """False: members do not report where they stand in a plan, so that its stages last for a while."""
+    """If false, members do not report their progress in a plan, so that its stages last for a while."""
 
     def __init__(self, size: int = 3, **more: Any) -> None:
         super().__init__(size, **more)
@@ -68,7 +68,7 @@ class MembershipCluster(SmallCluster):
         self.world.at(CANDIDACY_INTERVAL_MS, lambda: self._ask(candidate_id))
 
     def _on_reply(self, candidate_id: str, number: int, reply: CandidacyReply) -> None:
-        """Of the member `number`, which would send its whole ring if the candidate had proved its id."""
+        """Handle the reply of the member `number`. It would send its whole ring if the candidate had proved its id."""
         if reply.refused:
             self.refused[candidate_id] = reply.refused
         for found in of_value(reply.ring).ring.members:
@@ -123,7 +123,7 @@ class MembershipCluster(SmallCluster):
     def running(self) -> list[int]:
         return [number for number in self.nodes if self.ports[number].alive and number not in self.muted]
 
-    # --- what must hold ---
+    # --- checks ---
 
     def ring_now(self) -> StagedRing:
         return max((self.nodes[number].ring() for number in self.running()), key=lambda ring: ring.version)
@@ -208,7 +208,7 @@ def ask(cluster: MembershipCluster, message: Candidacy) -> CandidacyReply:
 
 
 def joining(**more: object) -> MembershipCluster:
-    """Three members with data, and a fourth node that may come in."""
+    """Three members with data, and a fourth node that waits to join."""
     cluster = MembershipCluster(3, **more)
     cluster.stock()
     cluster.wait_to_join(4)

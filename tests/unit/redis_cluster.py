@@ -115,7 +115,7 @@ def disagree(cluster: RedisCluster) -> None:
 
 
 def hold_back(cluster: RedisCluster, sender: int, kinds: type | tuple[type, ...]) -> Callable[[], None]:
-    """Delay these messages of `sender` until the result is called."""
+    """Delay these messages of `sender` until the returned function is called."""
     transmit, held = cluster.transmit, []
 
     def hold(one: int, target: int, message: Any) -> None:

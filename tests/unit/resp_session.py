@@ -1,4 +1,4 @@
-"""One client's conversation with a `RespServer` over a `FakeStore`: no sockets, time moved by hand."""
+"""One client's session with a `RespServer` over a `FakeStore`, without sockets and with a manual clock."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class FakeTransport(asyncio.Transport):
         self.aborted = False
         self.high: int | None = None
         self.taken = True
-        """Does the client read what was written?"""
+        """True if the client reads the replies that were written."""
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return ("127.0.0.1", 50_000) if name == "peername" else default
@@ -87,7 +87,7 @@ class Session:
         self.connection.connection_made(self.transport)
 
     def receive(self, data: bytes) -> None:
-        """Bytes from the client, then turns of the loop until nothing is due."""
+        """Feed bytes from the client, and run the loop until no callback is due."""
         self.connection.data_received(data)
         self.scheduler.run()
 
@@ -98,7 +98,7 @@ class Session:
         return b"".join(self.transport.written)
 
     def call(self, *arguments: bytes | str | int) -> Any:
-        """Send a command; its one reply, parsed (errors as `hiredis.ReplyError`)."""
+        """Send a command, and return its parsed reply. An error is a `hiredis.ReplyError`."""
         self.raw(*arguments)
         for _ in range(PAUSES_MAX):
             if not self.transport.written:

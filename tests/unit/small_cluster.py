@@ -42,7 +42,7 @@ _unwire = msgspec.msgpack.Decoder(CODEC.union)
 
 RECONNECT_MS = 500
 ONE_WAY_MS = {"eu-us": 40.0, "ap-us": 75.0, "ap-eu": 150.0}
-"""Between members in different `SmallCluster.places`."""
+"""The one-way latencies between members in different `SmallCluster.places`."""
 SECRET = ClusterSecret("the secret of a small cluster", "5c" * 32)
 
 
@@ -73,7 +73,7 @@ class Wire:
         self._cluster = cluster
         self._number = number
         self.members: list[int] | None = None
-        """None: not told yet."""
+        """The other members, or None until the node has set them."""
         self.departed: list[int] = []
         self.lingering: list[int] = []
 
@@ -139,16 +139,16 @@ class SmallCluster:
         self.world = World()
         members = [member(number, regions[(number - 1) % len(regions)]) for number in range(1, size + 1)]
         self.ring: StagedRing = _first_ring(tuple(members), partitions)
-        """The one that the cluster was founded with."""
+        """The ring that the cluster was founded with."""
         self.founding = founding(self.ring, defaults, level)
         self.founding_of: dict[int, RingValue] = {}
-        """Of members that came later: the first ring that has them."""
+        """For each member that joined later, the first ring that includes it."""
         self.own: dict[int, Member] = {found.number: found for found in self.ring.members}
         self.wires: dict[int, Wire] = {}
         self.ended: list[int] = []
-        """Members that have said that they left and have nothing more to do."""
+        """Members that have left the cluster and stopped."""
         self._severed: set[tuple[int, int]] = set()
-        """Pairs that are not connected because one is no member for the other."""
+        """Pairs that are disconnected because one node does not accept the other as a member."""
         self.ports: dict[int, Ports] = {}
         self.engines: dict[int, DictEngine] = {}
         self.nodes: dict[int, Node] = {}
@@ -158,12 +158,12 @@ class SmallCluster:
         self.heard_ms: dict[tuple[int, int], float] = {}
         """(listener, speaker) → when the latest message came."""
         self.talking: set[int] = set()
-        """Members that are heard all the time, whatever becomes of their answers."""
+        """Members whose traffic keeps arriving, even if their answers are lost."""
         self.sent: list[tuple[int, int, PeerMessage]] = []
         self.frames: defaultdict[tuple[int, int, str], int] = defaultdict(int)
         """(member, peer, "sent" or "received") → messages since the member's process began."""
         self.waiting_bytes: dict[tuple[int, int], int] = {}
-        """(member, peer) → what waits there to leave."""
+        """(member, peer) → the bytes that are queued for sending."""
         self._set_link_rules(drops, postpones)
         self.places = dict(places or {})
         self.options = options or NodeOptions()
@@ -172,7 +172,7 @@ class SmallCluster:
 
     def _set_link_rules(self, drops: Rule, postpones: Rule) -> None:
         self.delay_ms: dict[int, float] = {}
-        """Members all of whose messages, both ways, take so long instead of a millisecond."""
+        """The latency of all messages to and from a member, in place of one millisecond."""
         self.link_ms: dict[tuple[int, int], float] = {}
         """(sender, target) → the latency of that direction, in place of the usual one."""
         self.drops = drops
@@ -184,11 +184,11 @@ class SmallCluster:
         """Gives the milliseconds that a message waits before it enters its link."""
 
     def _found(self, size: int) -> None:
-        """Boot all, and connect them."""
+        """Boot all nodes, and connect them."""
         for number in range(1, size + 1):
             self.ports[number] = Ports(self.world)
             self.engines[number] = DictEngine(self.ports[number])
-            self.boot(number, newborn=size == 1)  # Several tell each other that they are new.
+            self.boot(number, newborn=size == 1)  # Several founders confirm to each other that they are new.
         for one, other in combinations(self.nodes, 2):
             self.connect(one, other)
         self.world.run(1_000 if self.places else 10)
@@ -196,7 +196,7 @@ class SmallCluster:
         self.sent.clear()
 
     def boot(self, number: int, newborn: bool = False) -> None:
-        """Start a node, or start it again on the engine that is there."""
+        """Start a node, or restart it on its existing engine."""
         self.ports[number] = Ports(self.world, self.ports[number].skew_ms if number in self.ports else 0)
         engine = self.engines.setdefault(number, DictEngine(self.ports[number]))
         engine._ports = ports = self.ports[number]
@@ -225,13 +225,13 @@ class SmallCluster:
             self.engines[number].close()
 
     def _on_departed(self, number: int) -> None:
-        """As the process does: the node stops, and ends its connections."""
+        """Stop a node that has left, and close its connections, as its process would."""
         self.ended.append(number)
         self.nodes[number].stop()
         self.kill(number)
 
     def kill(self, number: int) -> None:
-        """End the process; one that was stopped before has ended properly."""
+        """End the process. If the node was stopped before, this counts as a clean exit."""
         self.ports[number].alive = False
         self._close_if_stopped(number)
         for other, node in self.nodes.items():
@@ -398,16 +398,16 @@ class SmallCluster:
             self.world.run(step_ms)
 
     def pass_time_in_touch(self) -> None:
-        """As if all connections had been up for ten more minutes, without running the timers of that time."""
+        """Simulate ten more minutes of connectivity, without running the timers of that time."""
         for node in self.nodes.values():
             node.peers._unusable_ms -= EXPIRED_KEPT_MS
 
     def wait(self, hours: float) -> None:
-        """Let the wall clocks go on without running through all the virtual time between."""
+        """Advance the wall clocks without running the virtual time in between."""
         for ports in self.ports.values():
             ports.skew_ms += int(hours * 3_600_000)
 
-    # --- what a test looks at ---
+    # --- inspection ---
 
     def preference_list(self, key: bytes) -> tuple[list[int], list[int]]:
         """(replicas, fallbacks) of a key of bucket b. A replica group's leader comes first."""
@@ -433,7 +433,7 @@ class SmallCluster:
         """How often `event` was counted on all nodes."""
         return sum(node.ports.counters.get(event, 0) for node in self.nodes.values())
 
-    # --- what a client does ---
+    # --- client requests ---
 
     def put(
         self, node: int, key: bytes, value: bytes = b"", context: Context | None = None, **more: Any

@@ -85,7 +85,7 @@ class Ports(Process):
         return self._clock.monotonic_ms() - self.frozen_ms
 
     def call_later(self, delay_ms: float, callback: Callback) -> Timer:
-        """Exactly on time. The simulator's own timers are a microsecond late."""
+        """Schedule a callback exactly on time. The simulator's own timers are a microsecond late."""
         return self._loop.at(self._loop.now_us + ceil(max(delay_ms, 0) * 1_000), callback, self)
 
     def random(self) -> float:
@@ -151,11 +151,11 @@ class DictEngine:
         self._witness = Witness.DISAGREES
 
     def lose_power(self) -> None:
-        """The machine goes down and remembers nothing. What was written is on the disk all the same."""
+        """Simulate a reboot: the machine's memory is cleared, but all writes are on the disk."""
         self._witness = max(self._witness, Witness.SILENT)
 
     def open(self) -> None:
-        """A new process finds what the one before it has left."""
+        """Open the data that the previous process has left."""
         clean = self.data.pop(CLOSED, None) is not None
         self.report = OpenReport(False, clean, not clean and self._witness != Witness.AGREES, self._witness)
 

@@ -58,7 +58,7 @@ def calls(tree: ast.AST) -> Iterator[tuple[int, str, str]]:
 
 
 def _text(node: ast.expr) -> str:
-    """As `ast.unparse`, and ten times as fast for what most calls consist of."""
+    """Like `ast.unparse`, but ten times as fast for the usual arguments of a call."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):

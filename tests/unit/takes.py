@@ -24,7 +24,7 @@ TAKES = [
 
 
 def left_in_doubt(cluster: RedisCluster, take: str) -> Session:
-    """Only `first` has stored the removal, and it reaches nobody until the cluster heals."""
+    """Only `first` has stored the removal, and it reaches no other node until the cluster heals."""
     transmit = cluster.transmit
 
     def cut_off(sender: int, target: int, message: Any) -> None:

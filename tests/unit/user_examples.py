@@ -1,4 +1,4 @@
-"""Users for tests. In a process with tests, hashes cost next to nothing."""
+"""Example users for tests. Their password hashes are made cheap to compute."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def hashed(password: str = PASSWORD, salt: int = 1) -> PasswordHash:
 
 
 def as_argument(found: PasswordHash) -> str:
-    """As `quorate user` sends it."""
+    """Return the change in the form that `quorate user` sends."""
     return f"{found.kind}:{found.salt.hex()}:{found.digest.hex()}"
 
 

@@ -75,7 +75,7 @@ def control(descriptor, command, *arguments, original=fcntl.fcntl):
 for module, prefixes in REMOVED.items():
     for removed in [name for name in vars(module) if f"{name}=".startswith(prefixes)]:
         delattr(module, removed)
-os.process_cpu_count = os.cpu_count  # As without sched_getaffinity.
+os.process_cpu_count = os.cpu_count  # Behave like a system without sched_getaffinity.
 os.__all__ = [name for name in os.__all__ if hasattr(os, name)]
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 hide_from(os, "stat")

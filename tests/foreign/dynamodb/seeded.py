@@ -21,7 +21,7 @@ INDEXES = {
 DEFINITION = definition({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
 KEY = item(pk="k", sk=0)
 SUBJECT = {**KEY, **item(a=1, l=[1, [2]], m={"a": {"a"}})}
-"""The item that writes change. Put it back after each."""
+"""The item that the write requests change. Restore it after each request."""
 ITEMS = [item(pk="p", sk=number, g="p", r=(7 * number) % 10, a=number % 3, l=[1] * number) for number in range(10)]
 _HEADERS = {
     "Content-Type": "application/x-amz-json-1.0",

@@ -36,7 +36,7 @@ STRICTER = re.compile(
     "|is not valid for .* AttributeValue type|operator or function: ([<>]=?|BETWEEN), operand type"
     "|ReturnValues can only be|List index is not within|does not project one or more filter attributes"
 )
-"""Refusals that follow AWS's documentation or service, where both others may accept the request."""
+"""Refusals that follow AWS's documentation or service, although dynalite and moto may accept the request."""
 
 
 @pytest.fixture(scope="module")
@@ -93,7 +93,7 @@ def outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
 
 
 def is_documented(request: Any, reply: Any) -> bool:
-    """True where AWS's documentation differs from both others."""
+    """True where AWS's documentation differs from both dynalite and moto."""
     if not isinstance(reply, dict) or "NOT NOT" in str(request):
         return "NOT NOT" in str(request)
     fetches = request.get("IndexName") == "local" and (

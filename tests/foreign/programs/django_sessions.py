@@ -1,4 +1,4 @@
-"""Django's sessions in its cache: a site that counts a visitor's views, asked as a browser does."""
+"""Django's cache-backed sessions: a site that counts a visitor's views, requested as a browser would."""
 
 import django
 from django.conf import settings

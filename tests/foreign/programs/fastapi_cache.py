@@ -1,4 +1,4 @@
-"""fastapi-cache2: cached endpoints of a site, asked as a browser does."""
+"""fastapi-cache2: cached endpoints of a site, requested as a browser would."""
 
 from fastapi import FastAPI
 from fastapi.testclient import TestClient

@@ -1,4 +1,4 @@
-"""Flask-Session: a site that counts a visitor's views, asked as a browser does."""
+"""Flask-Session: a site that counts a visitor's views, requested as a browser would."""
 
 from flask import Flask, session
 from flask_session import Session

@@ -1,4 +1,4 @@
-"""starsessions: a Starlette site that counts a visitor's views, asked as a browser does."""
+"""starsessions: a Starlette site that counts a visitor's views, requested as a browser would."""
 
 from redis.asyncio import Redis
 from starlette.applications import Starlette

@@ -195,7 +195,7 @@ MOMENTS = [
     (Stage.READ_NEW, 300),
     (None, 0),
 ]
-"""(stage that somebody has just begun to go by, milliseconds later)"""
+"""(the stage that the first node has just adopted, the milliseconds since then)"""
 DOWN_MS = 2_000
 
 
@@ -225,7 +225,8 @@ class UnpoweredCluster(MembershipCluster):
             self.engines[number] = engine = FlushedEngine(self.ports.get(number) or Ports(self.world))
         super().boot(number, newborn)
         if engine.flushed is None:
-            engine.flushed = engine.data[LEDGER]  # An identity is there before its node is (`server.cluster.identity`).
+            # A node's identity is stored before the node starts (`server.cluster.identity`).
+            engine.flushed = engine.data[LEDGER]
 
     def kill(self, number: int) -> None:
         super().kill(number)
@@ -321,7 +322,7 @@ LOST = (3, 4, 5)
 
 
 def cut_off(cluster: MembershipCluster) -> None:
-    """The operator sits with n1 and n2, on the wrong side of a partition."""
+    """The operator can reach only n1 and n2, which are on the wrong side of a partition."""
     for one in (1, 2):
         for other in LOST:
             cluster.cut(one, other)
@@ -440,7 +441,7 @@ def test_removed_members_do_not_hand_over_deleted_values() -> None:
 
 
 def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> None:
-    """Its last writes may exist nowhere else."""
+    """The removed member may hold the only copy of its last writes."""
     cluster = MembershipCluster(5)
     write_replicas, _ = cluster.preference_list(b"k")
     holder, other = write_replicas[0], write_replicas[1]
@@ -450,7 +451,7 @@ def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> 
     cluster.kill(holder)
     cluster.begin(other, MembershipChange("leave", f"n{holder}", stopped=True))
     cluster.until_steady()
-    for number in cluster.running():  # Nobody remembers in memory that it has left.
+    for number in cluster.running():  # After the restarts, only the disks record that the member has left.
         cluster.kill(number)
         cluster.join(number)
     cluster.heal()

@@ -1,4 +1,4 @@
-"""A write that only a fallback holds reaches its replicas, whatever happens in between."""
+"""A write that only a fallback holds reaches its replicas, whatever fails in between."""
 
 from __future__ import annotations
 
@@ -86,7 +86,8 @@ def test_a_write_that_only_fallbacks_stored_outlives_any_outage(w: int) -> None:
 
 
 def test_hints_for_a_long_absent_replica_go_to_the_other_replicas() -> None:
-    """So a dead node does not fill the others with hints. It gets the write from a replica when it returns."""
+    """This keeps hints for a dead node from filling the others. The node gets the write from a replica when it
+    returns."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for other in write_replicas[:2]:
@@ -152,7 +153,7 @@ def test_correcting_a_clock_drops_no_hint(step_hours: int) -> None:
 
 
 def without(cluster: SmallCluster, gone: int) -> Ring:
-    """The ring of the others, one version later."""
+    """The ring without the given member, one version later."""
     left = [member(number) for number in cluster.nodes if number != gone]
     ring = create_ring(cluster.ring.cluster_id, left, cluster.ring.partitions)
     return msgspec.structs.replace(ring, version=cluster.ring.version + 1)
@@ -242,7 +243,8 @@ CHANGES = {"leave": MembershipChange("leave", "n5"), "replace": MembershipChange
 def only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> list[bytes]:
     """Return the keys with an acknowledged write that exists only in the hint that `holder` keeps for `home`.
 
-    It was written with W=1 when the holder could reach nobody. The hints for the other homes were lost with its disk.
+    It was written with W=1 when the holder could reach no other node. The hints for the other replicas were lost with
+    its disk.
     """
     others = [number for number in cluster.running() if number != holder]
     keys = [
@@ -269,7 +271,7 @@ def check_kept(cluster: MembershipCluster, keys: list[bytes]) -> None:
     cluster.check_agreement()
     for key in keys:
         for number in cluster.running():
-            # All three: it went home, which is one replica, and these nodes compare nothing by themselves.
+            # All three are needed: the hint went to one replica, and these nodes run no anti-entropy.
             assert cluster.values(number, key, r=3) == [b"hint-" + key], "no acknowledged write is lost (D)"
     cluster.check_places()
     bodies = [cluster.bodies(key) for key in keys]
@@ -292,7 +294,7 @@ def test_hints_for_a_stopped_member_survive_the_plan(change: str) -> None:
 @pytest.mark.parametrize(
     ("change", "returns"),
     [
-        ("leave", "during the plan"),  # It is to be filled as well, so the plan waits for it.
+        ("leave", "during the plan"),  # That node must be filled too, so the plan waits for it.
         ("replace", "during the plan"),
         ("replace", "never"),
         ("replace", "after it"),

@@ -42,7 +42,7 @@ class LossyRegions(Regions):
             super().transmit(sender, target, message)
 
     def create(self, kind: str = "string") -> str:
-        """Give every region the source. Returns the move."""
+        """Store the source key in every region. Returns the command that moves it."""
         creation, move = MOVES[kind]
         self.call(EU[0], f"{creation}; wait 2000; PING")
         return move
@@ -127,7 +127,7 @@ def test_a_move_copies_all_siblings() -> None:
 
 @pytest.mark.extended
 def test_a_move_with_w_1_still_needs_the_copy_on_more_than_one_replica() -> None:
-    """A majority that lacks it would send the destination's earlier value."""
+    """A majority without the copy would return the destination's earlier value."""
     cluster = LossyRegions(target="r=1 w=1")
     move = cluster.create()
     cluster.call(EU[0], "SET c:to earlier; wait 1000; PING")

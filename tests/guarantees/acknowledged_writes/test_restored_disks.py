@@ -260,7 +260,7 @@ def test_a_restored_disk_loses_neither_the_writes_of_others_nor_its_next_one(ant
 
 
 def test_a_restored_node_serves_no_client_before_it_has_met_its_peers() -> None:
-    """The node's data may be outdated, and only a peer could tell it so."""
+    """The node's data may be outdated, which it can learn only from a peer."""
     cluster = SmallCluster(anti_entropy=True)
     add_sibling(cluster, 2, b"1")
     snapshot = dict(cluster.engines[2].data)
@@ -418,7 +418,7 @@ class Picture(NamedTuple):
     incarnations: list[int]
     floor: int
     epochs: tuple[int, int]
-    """The next one, and the first that is not reserved."""
+    """The next epoch, and the first one that is not reserved."""
     frames: dict[tuple[int, int, str], int]
 
 

@@ -263,7 +263,7 @@ LATER = "wait 3500"
 def across_a_partition(
     cluster: RedisCluster, creation: str, minority: str, majority: str, key: int = 0
 ) -> bytes | None:
-    """The value after both sides have met again."""
+    """The value after the partition has healed."""
     cluster.call(cluster.first, on_numbered_key(key, creation))
     cluster.part(cluster.first, cluster.fallback)
     assert not isinstance(cluster.call(cluster.first, on_numbered_key(key, minority)), Exception)

@@ -48,7 +48,7 @@ ROUNDS = 2
 WRITTEN = {f"{durability}-{key}": [f"value {key}.{turn}".encode() for turn in range(ROUNDS)]
            for durability in ("os", "fsync") for key in range(KEYS)}  # fmt: skip
 TRIED_MAX = 100
-"""Offsets of each file, in a usual run."""
+"""The number of offsets to damage in each file, in a normal run."""
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +108,7 @@ def test_a_node_keeps_its_identity_or_reports_the_damaged_file(node: dict[str, b
         assert (standing.identity, standing.cluster) == (whole.identity, whole.cluster), what
         assert not standing.is_new and not standing.newborn, what
         started += 1
-    print(name, len(node[name]), {"started": started, "refused": refused})  # Shown on demand: pytest -s
+    print(name, len(node[name]), {"started": started, "refused": refused})  # To see this, run pytest -s.
     assert (refused == 0) if name == "lock" else (refused > 0 and started <= 1), "only a last line end may be missing"
 
 
@@ -195,7 +195,7 @@ def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path)
         assert found == whole or suspected, f"{what}: writes are missing, and nobody is told"
         missing += found != whole
         tried += 1
-    print("log", len(node[log]), {"tried": tried, "missing, and said so": missing})  # Shown on demand: pytest -s
+    print("log", len(node[log]), {"tried": tried, "missing, and said so": missing})  # To see this, run pytest -s.
     assert missing > tried // 2, "it was the log that had the writes"
 
 
@@ -206,7 +206,7 @@ def started(path: Path) -> tuple[str, dict[str, bytes]]:
     process.start()
     try:
         address = process.wait_for("ready")["client"]
-        # A store that may be an older copy of itself lets others connect first.
+        # A store that may have been restored waits for its peers to connect first.
         with quorate.connect(address, timeout_ms=10_000) as client:
             answers = {name: client.bucket(name.partition("-")[0]).get(name).value for name in WRITTEN}
             new = client.bucket("b")
@@ -255,7 +255,7 @@ def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tm
 @pytest.mark.extended
 @pytest.mark.integration
 def test_damaged_metadata_in_a_table_file_is_refused_with_advice(node: dict[str, bytes], tmp_path: Path) -> None:
-    """After a clean stop all is in tables, whose blocks are read when they are asked for."""
+    """After a clean stop, all data is in table files, whose blocks are read on demand."""
     path = lay_out(tmp_path / "n1", node)
     started(path)
     for table in _tables_of_documents(path / "store"):
@@ -289,7 +289,7 @@ for path in sys.argv[1:]:
     check(Path(path), path)
 """
 STORE_TRIED_MAX = 40
-"""Offsets of each file, in a usual run."""
+"""The number of offsets to damage in each file, in a normal run."""
 
 
 @pytest.fixture(scope="module")
@@ -334,7 +334,7 @@ def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path,
         for what, content in damaged(store[name], STORE_TRIED_MAX):
             outcome = check(lay_out(folder / "n1", {**store, name: content}), f"{name}, {what}")
             outcomes[outcome] = outcomes.get(outcome, 0) + 1
-    print(part, {name: len(store[name]) for name in names}, outcomes)  # Shown on demand: pytest -s
+    print(part, {name: len(store[name]) for name in names}, outcomes)  # To see this, run pytest -s.
     harmless = part in {"engine.state", "engine.high-water-mark", "OPTIONS", "IDENTITY", "rocksdict"}
     assert (set(outcomes) == {"whole"}) == harmless
 
@@ -362,7 +362,7 @@ def test_a_store_without_its_marker_files_is_treated_as_suspect(
 
 @pytest.mark.extended
 def test_a_log_without_a_manifest_is_not_mistaken_for_a_new_store(store: dict[str, bytes], folder: Path) -> None:
-    """Before its first table is written, a store is nothing but its log."""
+    """Until the first table file is written, all of a store's data is in its log."""
     log, current = only(store, ".log"), only(store, "CURRENT")
     bare = {name: content for name, content in store.items() if ".sst" not in name and name != current}
     outcome, _, message = judge(lay_out(folder / "n1", bare))
@@ -385,8 +385,8 @@ def records(content: bytes) -> list[int]:
 def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
-    """RocksDB's reader runs for ever on some types: hence a process of its own, and a limit on its time. A length that
-    has become larger makes what follows look like an unfinished last record."""
+    """RocksDB's reader loops forever on some record types, so it runs in a separate process with a time limit. A length
+    that has become larger makes what follows look like an unfinished last record."""
     name = only(store, part)
     others = {key: content for key, content in store.items() if "OPTIONS" not in key}
     paths = []
@@ -412,7 +412,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
     for end in offsets(len(store[log]) - last, STORE_TRIED_MAX):
         cut = {**store, log: store[log][: last + end], "engine.high-water-mark": b""}
         engine = RocksDbEngine(lay_out(folder / "n1", cut), lambda callback: None)
-        engine._flush_log()  # Which settles what was suspected.
+        engine._flush_log()  # The sync clears the suspicion of lost writes.
         reach, marker = high_water_mark_file(folder / "n1").read_bytes(), (folder / "n1" / "engine.state").read_bytes()
         engine._syncer.stop()
         engine._release()

@@ -1,4 +1,4 @@
-"""A damaged record, hint or document is never returned, holds up no other, and is repaired."""
+"""A damaged record, hint or document is never returned, blocks no other, and is repaired."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_one_repair_exchange_restores_a_damaged_record(offset: int, cut: bool) -
     stored[offset] ^= 0x10
     data[place] = bytes(stored[:offset]) if cut else bytes(stored)
     cluster.nodes[2].storage.cache.clear()
-    cluster.get(2, b"k", r=2)  # It is noticed.
+    cluster.get(2, b"k", r=2)  # The damage was detected.
     cluster.world.run(5_000)
     figures = exchange(cluster, 2, 1)
     assert figures.received == 1
@@ -133,7 +133,7 @@ def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot
 
 
 def _sample(stored: bytes) -> Iterator[bytes]:
-    """All damages of a short document; of a long one (the leaves of a tree) those at some places."""
+    """Yield every damaged form of a short document, or a sample for a long one, such as a tree's leaves."""
     if len(stored) <= 300:
         yield from spoiled(stored)
         return

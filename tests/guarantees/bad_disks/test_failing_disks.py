@@ -69,7 +69,7 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
     report = report_of(cluster, 1, asked=2)
     assert report["state"] == "fenced"
     assert text in report["reason"]
-    engine.failure = None  # The disk recovers; what it lost in between nobody knows.
+    engine.failure = None  # The disk recovers, but it is unknown which writes it lost.
     for index in range(20):
         for node in cluster.nodes:
             assert isinstance(cluster.put(node, b"k%d" % index, b"v"), PutResult), "not one put fails"
@@ -119,7 +119,7 @@ FULL = "ENOSPC: no space left on device"
 
 
 class BootstrapEngine(DictEngine):
-    """Takes `room` more writes; then the disk is full."""
+    """An engine that accepts `room` more writes, and then reports a full disk."""
 
     room = 1 << 30
 

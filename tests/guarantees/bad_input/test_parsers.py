@@ -68,10 +68,10 @@ NESTED = 60_000
 class Parser(NamedTuple):
     parse: Callable[[bytes], Any]
     refuses: tuple[type[Exception], ...]
-    """What it may raise: its errors for whoever sent the bytes, and nothing else."""
+    """The only exceptions that the parser may raise."""
     valid: bytes
     seal: Callable[[bytes], bytes] = lambda body: body
-    """Gives bytes the checksum that anybody can give them."""
+    """Adds a valid checksum to bytes, as any sender could."""
     plain: Callable[[bytes], bytes] = lambda stored: stored
     """`valid` without what `seal` adds."""
 
@@ -195,7 +195,7 @@ def test_a_declared_length_allocates_nothing_before_its_data_arrives(name: str) 
     whole = parser.plain(parser.valid)
     claims = [claim + bytes(100) for claim in CLAIMS]
     claims += [whole[:at] + b"\xdd\x7f\xff\xff\xff" + whole[at:] for at in range(0, len(whole), 1 + len(whole) // 40)]
-    parse(name, parser.valid)  # What is kept for good is not to be counted.
+    parse(name, parser.valid)  # Warm up first, so that permanent allocations are not counted.
     for claim in claims:
         tracemalloc.start()
         try:
@@ -390,7 +390,7 @@ def test_a_real_node_closes_connections_that_send_no_valid_request_in_time(make_
     ):
         for each in (*clients, *peers):
             with contextlib.suppress(ConnectionError):
-                while each.recv(4096):  # Whose time limit is longer than the node's.
+                while each.recv(4096):  # The client's time limit is longer than the node's.
                     pass
 
 

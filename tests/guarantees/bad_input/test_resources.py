@@ -101,7 +101,7 @@ SHARE = 400 * KIB
 
 
 class Clients:
-    """Clients of one node, which has little memory for them."""
+    """Clients of one node with a small memory limit."""
 
     def __init__(self, bytes_max: int, size: int = 3, node: int = 1) -> None:
         self.cluster = SmallCluster(size=size)
@@ -115,7 +115,7 @@ class Clients:
         return Session(server=self.server)
 
     def ask(self, *arguments: bytes | str | int) -> object:
-        """The reply to one command of a client of its own."""
+        """Send one command on a new connection, and return the reply."""
         session = self.connect()
         session.connection.data_received(command(*arguments))
         self.run_until(lambda: bool(session.transport.written))

@@ -32,7 +32,7 @@ TIMEOUT_S = 120
 
 
 def run_program(name: str, address: str) -> str:
-    """Run one of the functions below in a process of its own; gives what it printed."""
+    """Run one of the functions below in a separate process, and return its output."""
     done = subprocess.run(
         [sys.executable, "-m", __name__, name, address],
         env={**ENVIRONMENT, "PYTHONPATH": os.pathsep.join(sys.path)},
@@ -46,7 +46,7 @@ def run_program(name: str, address: str) -> str:
 
 
 def fork(work: Callable[..., None], *arguments: Any) -> int:
-    """Run `work` in a child, which ends without tidying up; gives its process id."""
+    """Run `work` in a child process that exits without cleanup. Returns its process id."""
     child = os.fork()
     if child:
         return child
@@ -121,7 +121,7 @@ def while_calls_are_in_flight(address: str) -> None:
     threads = [threading.Thread(target=go_on, args=(f"thread {number}",)) for number in range(4)]
     for thread in threads:
         thread.start()
-    add_and_check(bucket, "main thread")  # It leaves connections that are idle now.
+    add_and_check(bucket, "main thread")  # This leaves idle connections for the child to inherit.
     wait_for([fork(work, f"child {number}") for number in range(5)])
     done.set()
     for thread in threads:

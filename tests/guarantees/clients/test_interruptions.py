@@ -21,7 +21,7 @@ from tests.unit.client_fakes import HANG, FakeCluster
 
 
 class Interrupted(BaseException):
-    """What a signal handler raises; nothing may catch it by accident."""
+    """The exception that the signal handler raises. No code may catch it by accident."""
 
 
 def interrupted(
@@ -29,7 +29,7 @@ def interrupted(
 ) -> bool:
     """Run `call`, and raise `error` at the instruction with that number. Returns False if the call ends earlier.
 
-    Counted are the instructions of functions that `concerns` says yes to.
+    Only the instructions of functions that `concerns` selects are counted.
     """
     left = instruction
 
@@ -59,7 +59,7 @@ def interrupted(
 
 def in_the_client(code: CodeType) -> bool:
     if code.co_name == "_remove":
-        return False  # Called when an object dies, where Python lets nothing through.
+        return False  # A finalizer, in which Python swallows all exceptions.
     if code.co_qualname == "Thread.start":
         return False  # Python runs no signal handler between the end of its `with` and the release of that lock.
     names = ("/quorate/client/", "/socket.py", "/weakref.py", "/_weakrefset.py", "/queue.py", "/threading.py")
@@ -85,7 +85,7 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
                         node.close()
                         node._closed = False
             assert instruction > 100
-            # Of each node, one for the calls and one for the client's own thread, if that has asked at the same time.
+            # Each node may have two connections: one for the calls, and one for the client's background thread.
             assert sum(len(node._sockets) for node in nodes) <= 4, "no connection is left over"
 
 
@@ -210,7 +210,7 @@ def test_a_task_may_be_cancelled_at_any_time() -> None:
                 await bucket.put(key, key)
             for reconnects in (False, True):
                 turns, ended = 0, 0
-                while ended < 10:  # Ten times in a row it was done before it was cancelled.
+                while ended < 10:  # The call finished before its cancellation ten times in a row.
                     if reconnects:
                         for node in cluster.nodes:
                             for session in node.sessions:

@@ -72,7 +72,7 @@ def test_a_value_written_after_the_expiry_survives(conflicts: str) -> None:
 
 
 def apart_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int]:
-    """Cut the three replicas apart, and give the first a string. Returns them."""
+    """Isolate the three replicas from each other, and write a string to the first. Returns the replicas."""
     replicas = cluster.preference_list(b"{k}")[0]
     isolate(cluster, *replicas[:2])
     cluster.world.run(2_000)
@@ -81,8 +81,8 @@ def apart_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int]:
 
 
 def with_later_string(early: str, late: str = "", cluster: RedisCluster | None = None) -> RedisCluster:
-    """Three replicas are apart. One has a string that expires, and one a later string. The third gets the commands
-    `early` before that expiry, and `late` at the end."""
+    """Three replicas are isolated from each other. One has a string that expires, and one a later string. The third
+    gets the commands `early` before that expiry, and `late` at the end."""
     cluster = cluster or tagged_cluster()
     _, other, third = apart_with_expiring_string(cluster, 2_000)
     assert not isinstance(cluster.call(third, on_numbered_key(0, f"{early}; wait 2500")), Exception)

@@ -70,7 +70,7 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
 
 
 def test_a_value_overwritten_by_an_expired_one_stays_overwritten() -> None:
-    """A replica missed the value with the lifetime, and still holds the one before it, which has none."""
+    """A replica missed the value with the TTL, and still holds the previous value, which has none."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(write_replicas[0], b"k", b"old", w=3)

@@ -246,7 +246,7 @@ def copy_of_store(cluster: MembershipCluster) -> Store:
 
 
 def removed(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
-    """A cluster that n2 was removed from, all keys deleted or written since, and stores that n2 may come back with."""
+    """A cluster that has removed n2 and has since changed all keys, and the stores that n2 may return with."""
     cluster = MembershipCluster(5)
     cluster.stock()
     stores = {"a snapshot": copy_of_store(cluster)}
@@ -301,7 +301,7 @@ def test_a_node_that_has_left_is_refused_and_the_ring_stays(store: str) -> None:
     rings = {number: cluster.nodes[number].ring() for number in members}
     before = values(cluster)
     for number in members:
-        # As half an hour does: whoever left may come back for so long, to hand over what it has.
+        # Simulate half an hour, which is how long a departed member may reconnect to hand over its data.
         cluster.kill(number)
         cluster.join(number)
         cluster.world.run(100)

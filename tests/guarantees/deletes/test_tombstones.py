@@ -38,7 +38,8 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def slow_third(cluster: SmallCluster) -> list[int]:
-    """Two replicas hold the tombstone; the third, whose writes are lost and whose hint expires, still the value."""
+    """Two replicas hold the tombstone. The third still holds the value, because its writes are lost and its hint
+    expires."""
     write_replicas = cluster.preference_list(b"k")[0]
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     read = cluster.get(write_replicas[0], b"k", r=3)
@@ -81,7 +82,7 @@ def test_a_read_repair_sent_before_the_confirmation_is_dropped_after_the_removal
     assert stored is not None
     late = Write(0, REQUEST_TIMEOUT_MAX_MS, cluster.ring.version, place[1], stored[2], 0)
     sent_ms = cluster.world.now_ms
-    cluster.world.run(6_000)  # No exchange brings what hints are on their way with.
+    cluster.world.run(6_000)  # No exchange repairs keys whose hints are still being delivered.
     exchange(cluster, write_replicas[2], write_replicas[0])
     sweep(cluster)
     cluster.world.run(QUIET_MS + 1_000)
@@ -179,7 +180,7 @@ def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(day
 @pytest.mark.extended
 def test_a_replica_from_an_old_snapshot_discards_its_data_and_revives_nothing() -> None:
     cluster = SmallCluster(options=NodeOptions(collect_quiet_ms=OPTIONS.collect_quiet_ms), anti_entropy=True)
-    cluster.world.run(61_000)  # Every node gives a sign of life.
+    cluster.world.run(61_000)  # Every node sends a message, so none counts as absent.
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(write_replicas[0], b"k", b"v")
     cluster.put(write_replicas[0], b"other", b"kept")
@@ -321,14 +322,14 @@ def live_values(store: PureStore) -> list[bytes]:
 
 
 def put_delete_reap_put(choose_actor: ActorChoice) -> tuple[PureReplicas, int]:
-    """The history, up to the handoff of the fallback's tombstone; with the event of the new value."""
+    """Run the scenario up to the handoff of the fallback's tombstone. Also returns the event of the new value."""
     replicas = PureReplicas(3, choose_actor)
     first, second, fallback = replicas.stores
     replicas.put(first)
     replicas.put(first, replicas.read(first), delete=True)
     replicas.send(first, second)
     replicas.send(first, fallback)
-    first.disk = second.disk = Disk()  # reaped: the tombstone and all that it covered are forgotten
+    first.disk = second.disk = Disk()  # Collected: the tombstone and all versions that it covered are gone.
     created_again = replicas.put(first)
     replicas.send(first, second)
     replicas.send(fallback, first)
@@ -423,7 +424,7 @@ class Moving:
         self.answers: list[PutResult | Failure] = []
 
     def stock(self) -> None:
-        """The value, and others beside it, so that there is something to move before and after it."""
+        """Write the value and neighbouring keys, so that the transfer has data before and after it."""
         for key in (b"a", KEY, b"z"):
             assert isinstance(self.cluster.put(self.write_replicas[0], key, b"v", w=2), PutResult)
         self.cluster.world.run(50)
@@ -467,7 +468,7 @@ class Moving:
             while cluster.nodes[number].anti_entropy.is_exchanging:
                 cluster.world.run(100)
             exchange(cluster, number, other)
-        cluster.world.run(1_000)  # Whoever awaited hints has asked by then whether there are more.
+        cluster.world.run(1_000)  # By then, nodes that awaited hints have asked for any remaining ones.
         bodies = cluster.bodies(KEY)
         assert len({bodies[number - 1] for number in self.write_replicas}) == 1
         assert cluster.values(self.target, KEY, r=3) == left
@@ -481,7 +482,7 @@ def being_filled() -> Moving:
     cluster, target = moving.cluster, moving.target
     cluster.wipe(target)
     cluster.join(target)
-    moving.ended = lambda: not cluster.nodes[target].bootstrap.urgent  # All that can be had is there.
+    moving.ended = lambda: not cluster.nodes[target].bootstrap.urgent  # All available data has arrived.
     return moving
 
 
@@ -497,7 +498,7 @@ def hints_going_home() -> Moving:
 
 
 def _exchanging(initiator: int, peer: int) -> Moving:
-    """`peer` and `initiator` are places in the preference list; the second home lacks everything."""
+    """`peer` and `initiator` are positions in the preference list. The second replica has no data."""
     moving = Moving(3)
     cluster, write_replicas = moving.cluster, moving.write_replicas
     cluster.cut(write_replicas[1], write_replicas[0])
@@ -508,7 +509,7 @@ def _exchanging(initiator: int, peer: int) -> Moving:
         for key in (b"a", KEY, b"z"):
             assert cluster.bodies(key)[moving.target - 1] is None
     for number in cluster.nodes:
-        # What is kept for it is lost, so that only the exchange can bring it.
+        # The node's hints are lost, so only the exchange can bring it the delete.
         lose_hints(cluster, number)
     cluster.heal()
     under_way = started(cluster, write_replicas[initiator], write_replicas[peer])
@@ -553,7 +554,7 @@ def test_a_delete_that_is_not_sent_to_the_transfers_receiver_is_not_lost(begin: 
         moving.run_on(step)
         cluster, target, third = moving.cluster, moving.write_replicas[1], moving.write_replicas[2]
         moving.delete(third)
-        # On its way to the target it is lost, and so is the connection in a moment.
+        # The delete is lost on its way to the target, and the connection then closes.
         cluster.cut_links |= {(third, target), (target, third)}
         assert moving.acknowledged()
         cluster.cut(third, target)

@@ -61,7 +61,7 @@ def test_a_ring_of_another_cluster_is_never_adopted(way: int) -> None:
 
 
 def shake_hands(cluster: MembershipCluster, stranger: Identity) -> HandshakeRefused:
-    """Let the stranger dial n1, and return the answer."""
+    """Let the node of the other cluster dial n1, and return the answer."""
     ring = cluster.nodes[1].ring()
     members = {member.number: member for member in ring.members}
     own = Identity(ring.cluster_id, 1, cluster.own[1].id, cluster.own[1].name)
@@ -87,7 +87,7 @@ def test_a_node_that_is_pointed_at_the_wrong_cluster_is_refused_by_its_id(number
 
 
 def copies(production: SmallCluster, *started: int) -> SmallCluster:
-    """Copies of all disks, of which these are started."""
+    """Copy all disks, and start the given nodes from the copies."""
     staging = SmallCluster()
     for number in (1, 2, 3):
         staging.kill(number)
@@ -100,7 +100,7 @@ def copies(production: SmallCluster, *started: int) -> SmallCluster:
 
 
 def refused(host: SmallCluster, number: int, guest: SmallCluster, member: int) -> str:
-    """Why node `number` of one cluster refuses `member` of the other, which has found its address."""
+    """Return why node `number` of one cluster refuses a connection from `member` of the other."""
     node = guest.nodes[member]
     return host.nodes[number].on_greeting(member, node.incarnation, node.greet(number))
 
@@ -111,7 +111,7 @@ def refused(host: SmallCluster, number: int, guest: SmallCluster, member: int) -
 def test_a_cloned_node_that_has_run_elsewhere_cannot_replace_its_original(
     started: tuple[int, ...], away_ms: float
 ) -> None:
-    """n1 is down for maintenance when its copy finds the way to production."""
+    """n1 is down for maintenance when its clone connects to the production cluster."""
     production = SmallCluster()
     production.world.run(20_000)
     staging = copies(production, *started)

@@ -102,7 +102,7 @@ def test_force_helps_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
 
 @pytest.mark.extended
 def test_force_helps_if_most_members_were_restored() -> None:
-    """Two of three: what they may have decided between them is known to none."""
+    """Two of three members were restored, so no member knows what those two may have decided."""
     cluster = SmallCluster(anti_entropy=True)
     snapshots = {number: dict(cluster.engines[number].data) for number in (2, 3)}
     assert isinstance(decide(cluster, 1, b"a", ttl="60"), Admin)
@@ -140,7 +140,7 @@ def test_a_voter_keeps_its_right_to_vote_after_a_crash(dead: int) -> None:
 
 @pytest.mark.parametrize("dead", [1, 2, 3])
 def test_a_voter_regains_its_vote_soon_after_a_power_failure(dead: int) -> None:
-    """Nobody's memory vouches for the stores that come back, but they vouch for each other."""
+    """No running process can confirm the returning stores, but they confirm each other."""
     cluster = SmallCluster()
     for number in (1, 2, 3):
         cluster.kill(number)
@@ -186,7 +186,7 @@ def test_a_power_failure_renews_the_ring_at_most_once_for_each_member() -> None:
 def test_only_members_that_knew_a_restored_machine_can_confirm_its_state(
     lost: str, level: int, witness: Witness
 ) -> None:
-    """n2's machine is restored from a snapshot and started; the only one that is there was away all the time."""
+    """n2 is restored from a snapshot. The only other running member was absent ever since that snapshot."""
     cluster = SmallCluster(level=level)
     cluster.kill(3)
     cluster.world.run(60_000)
@@ -209,7 +209,7 @@ def test_only_members_that_knew_a_restored_machine_can_confirm_its_state(
 
 @pytest.mark.parametrize("ahead", ["neither", "the ring of one", "the ring of two"])
 def test_two_conflicting_rings_of_the_same_version_converge(ahead: str) -> None:
-    """n3 left just after n2's snapshot, so its word is not enough to find out that n2 has voted since."""
+    """n3 went down just after n2's snapshot, so it cannot report that n2 has voted since."""
     cluster = SmallCluster()
     snapshot = dict(cluster.engines[2].data)
     cluster.kill(3)
@@ -386,7 +386,7 @@ def test_a_cluster_file_counts_as_unused_until_a_node_has_served_with_it(tmp_pat
 
 
 def test_a_node_keeps_its_cluster_file_up_to_date(tmp_path: Path) -> None:
-    """So that a copy of any node's file starts any other member on an empty disk, also one that joined later."""
+    """A copy of any node's file can then start any other member on an empty disk, including one that joined later."""
     cluster = grown(1)
     rings = [cluster.founding, cluster.nodes[2].rings.chain.confirmed]
     kept = file_of(1)

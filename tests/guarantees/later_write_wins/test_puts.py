@@ -50,7 +50,7 @@ def last_write_wins() -> SmallCluster:
 @pytest.mark.parametrize("context", [None, EMPTY_CONTEXT])
 @pytest.mark.parametrize("late_ms", [1, 40])
 def test_the_later_of_two_puts_wins(ahead_ms: int, context: Context | None, late_ms: int) -> None:
-    """`late_ms` 40: the second coordinator has not heard of the first put."""
+    """With `late_ms` 40, the first put has not reached the second coordinator."""
     cluster = last_write_wins()
     cluster.ports[1].skew_ms = ahead_ms
     cluster.delay_ms[2] = late_ms
@@ -88,7 +88,7 @@ def test_a_key_can_be_created_again_after_a_delete(ahead_ms: int) -> None:
 def test_a_read_modify_write_replaces_acknowledged_values_even_with_r_1(
     line: str, left: list[bytes], known: bool
 ) -> None:
-    """The node that executes it has not heard of the latest value, or (`known` false) of the key."""
+    """The coordinator has missed the latest value or, if `known` is false, the whole key."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=2))
     if known:
         assert isinstance(cluster.put(1, b"k", b"old", w=3), PutResult)
@@ -131,7 +131,7 @@ def test_a_skewed_or_jumping_clock_never_undoes_a_causally_later_write(skews_ms:
         context = read.context
 
 
-# --- A put without a context replaces what is there.
+# --- A put without a context replaces the current value.
 
 
 @pytest.mark.extended
@@ -204,7 +204,7 @@ FAST_MS = 50
 
 
 class RandomDelays(SmallCluster):
-    """Each message takes another time; those from one node to another keep their order."""
+    """A cluster in which each message has a random delay. Messages on one link keep their order."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)

@@ -190,7 +190,7 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
     first, second, third = cluster.first, cluster.second, third_of(cluster)
 
     def at_third(change: Change) -> None:
-        """As if it could not forward to the first replica."""
+        """Simulate a failure to forward to the first replica."""
         coordinator, request = cluster.nodes[third].coordinator, PutRequest(b"b", b"{k}0", changes=(change,))
         bucket = coordinator.view.bucket(b"b")
         coordinator._merging_path.coordinate_put(Put(bucket, request, answers.append, 1_000))

@@ -45,7 +45,7 @@ def test_a_write_that_read_a_puts_first_round_also_replaces_its_second_round(new
     cluster = with_a_missed_put(ahead_ms=50)
     cluster.delay_ms.update({1: 30, 3: 1})
     put: list[Any] = []
-    cluster.engines[2].held_syncs = []  # Node 2 is the one that makes W, and its disk takes a moment.
+    cluster.engines[2].held_syncs = []  # Node 2 completes the write quorum, and its disk is slow.
     cluster.nodes[3].put(PutRequest(b"b", b"k", b"value"), put.append)
     cluster.world.run(2)
     read = cluster.get(2, b"k")
@@ -83,7 +83,7 @@ def test_a_reader_of_two_simultaneous_puts_can_delete_both() -> None:
 
 
 def test_two_simultaneous_puts_through_one_node_leave_one_value() -> None:
-    """Both hear of `old` in their first round."""
+    """Both puts learn of `old` in their first round."""
     cluster = with_a_missed_put(ahead_ms=50)
     answers: list[Any] = []
     for value in (b"first", b"second"):
@@ -156,7 +156,7 @@ def test_a_put_with_an_operation_id_does_not_repeat_over_an_edit() -> None:
 
 
 def cross_an_append(cluster: SlowLinks) -> int:
-    """The second round of a put with the id 7 crosses an APPEND. Returns the put's coordinator."""
+    """Let the second round of the put with id 7 race with an APPEND. Returns the put's coordinator."""
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
     cluster.begin(setter, "KV.PUT b:{k} v OP 7")

@@ -32,7 +32,7 @@ from tests.unit.small_cluster import SmallCluster
 
 HOUR_MS = 3_600_000
 MOMENTS_MS = range(8)
-"""A change takes four milliseconds here, the read of it two."""
+"""Here, a change takes four milliseconds, and its read takes two."""
 
 
 def change(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
@@ -88,7 +88,7 @@ def test_the_later_ttl_change_applies_on_all_replicas() -> None:
 
 
 def test_an_expiry_also_applies_to_a_retried_write() -> None:
-    """Two dots of one write: one must not outlive the other."""
+    """One write has two dots, and neither may outlive the other."""
     cluster = SmallCluster()
     for node in (1, 2):
         cluster.cut(1, 2)
@@ -179,7 +179,7 @@ def race(
     later: str,
     at_replica: bool = True,
 ) -> int:
-    """The edit's lifetime in the end. The replicas restart before the later change."""
+    """Return the edited value's final TTL. The replicas restart before the later change."""
     cluster = edit_survives(conflicts, created, earlier, replacement)
     cluster.world.run(100)
     for node in sorted(set(cluster.nodes) - {cluster.first}):

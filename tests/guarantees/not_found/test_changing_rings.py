@@ -33,7 +33,7 @@ BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER = "before", "connect", "read old", "r
 COURSE = [BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER]
 STAGES = {BEFORE: None, READ_OLD: Stage.READ_OLD, READ_NEW: Stage.READ_NEW, AFTER: None}
 PAIRS = list(combinations([BEFORE, READ_OLD, READ_NEW, AFTER], 2))
-"""While the newcomer connects, all is as before."""
+"""The placement does not change while the joining node connects."""
 TIMEOUT_MS = 50_000
 KEYS = ALL_KEYS[:16]
 R = W = 2
@@ -75,7 +75,8 @@ def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[Membersh
     if older != BEFORE:
         assert advance(cluster, (), BEFORE, older, 60_000)
     for number in deaf if older == BEFORE else ():
-        # Away: a newcomer is compared with everybody who can be reached, so whoever has not begun is waited for.
+        # Cut these nodes off: a joining node syncs with all reachable members, and would wait for those with the old
+        # ring.
         for other in set(cluster.running()) - set(deaf):
             cluster.cut(number, other)
         cluster.cut_links |= {(number, NEWCOMER), (NEWCOMER, number)}
@@ -134,7 +135,7 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
     reads_ahead = get_all(cluster, ahead, rewritten)
     check_read(reads_ahead, b"2-")
     assert written and len(reads) < len(written), "some were answered by the newer ring alone, others wait"
-    # What the older ring's writers send arrives first at the member that goes.
+    # Writes under the older ring reach the leaving member first.
     cluster.holds = lambda sender, target, message: isinstance(message, Write) and target not in (*deaf, GONE)
     third = put_all(cluster, behind, b"3-")
     cluster.holds = no_messages
@@ -181,7 +182,7 @@ CHANGES = [
     ("3 2 2", "2 1 2"),
     ("5 3 3", "2 2 1"),
 ]
-"""n, r and w before and after."""
+"""Pairs of "n r w" settings: before and after the change."""
 
 
 def properties(text: str) -> dict[str, str]:
@@ -234,7 +235,7 @@ def test_no_read_misses_a_write_while_quorums_change(before: str, after: str, de
     answered, turns = 0, 0
     while not (results and cluster.steady()):
         if turns == 12:
-            cluster.drops = no_messages  # From now on everybody hears of it.
+            cluster.drops = no_messages  # From now on, the new ring reaches all members.
         turns += 1
         assert turns < 200, "the change comes to its end"
         for writer, reader in ((1, behind), (behind, 1)):
@@ -307,7 +308,7 @@ def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -
     configure(cluster, n="1")
     for key in RAISED_KEYS:
         assert isinstance(cluster.put(1, key, b"old"), PutResult)
-    cluster.muted.add(3)  # So that it takes a while.
+    cluster.muted.add(3)  # Enough data to make the change take a while.
     done = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "3"}, reply))
     assert isinstance(done, Admin)
     assert (done.document["n"], done.document["becomes"]) == (1, {"n": 3, "r": 2, "w": 2})

@@ -1,4 +1,4 @@
-""" "Not found" takes r replicas that can know. Fallbacks and incomplete replicas do not count."""
+""" "Not found" needs answers from r complete replicas. Fallbacks and incomplete replicas do not count."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
 
 
 def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
-    """Its coordinator may not have seen the value that it was to delete."""
+    """The delete's coordinator may not have seen the value that it should delete."""
     cluster, _, fallbacks = with_homes_down(3)
     assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
     for number in fallbacks:
@@ -161,7 +161,7 @@ def test_a_value_written_during_the_outage_is_found_and_can_be_deleted() -> None
 
 @pytest.mark.slow
 def test_a_range_includes_writes_that_returned_replicas_have_missed() -> None:
-    """Unlike a get, it has no fallbacks to ask: it fails until two replicas are ready."""
+    """Unlike a get, a range cannot ask fallbacks, so it fails until two replicas are ready."""
     cluster, keys = _restarted_together(b"{k%d}")
     answers = [cluster.call(partial(cluster.nodes[2].keys, KeysRequest(b"b", key))) for key in keys]
     found = [answer.keys for answer in answers if isinstance(answer, KeysPage)]

@@ -108,7 +108,7 @@ def test_a_forwarded_write_that_arrives_twice_is_applied_once() -> None:
     answers = [message for _, _, message in cluster.sent if isinstance(message, ForwardReply)]
     assert [answer.result.kind for answer in answers if isinstance(answer.result, Failure)] == ["unavailable"]
     cluster.heal()
-    cluster.world.run(10)  # They introduce themselves.
+    cluster.world.run(10)  # Let the nodes exchange introductions.
     cluster.nodes[replicas[0]].on_message(outsider, forward, 0.0)
     assert _heal_and_read(cluster, b"k") == []
 
@@ -119,7 +119,7 @@ def test_a_forwarded_write_that_is_applied_twice_is_caught() -> None:
         test_a_forwarded_write_that_arrives_twice_is_applied_once()
 
 
-# --- A put is unknown if no replica in reach knows what it has to replace.
+# --- A put has an unknown outcome if no reachable replica has the value that it must replace.
 
 
 KEY = b"k"
@@ -163,7 +163,7 @@ def test_a_put_has_an_unknown_outcome_if_only_new_replicas_could_confirm_it(rais
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("quarter_ms", range(0, 40, 2))
 def test_a_restarted_put_remembers_which_replicas_are_being_filled(delete: bool, quarter_ms: int) -> None:
-    """The ring may move on at any moment of the put."""
+    """The ring may change at any moment of the put."""
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.delay_ms[second] = 400
     cluster.join(third)
@@ -192,7 +192,8 @@ def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
 ) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SET b:k 1")
-    monkeypatch.setattr(DataSession, "is_register", lambda self, key: True)  # As the command saw it when it began.
+    # The bucket's properties as they were when the command began.
+    monkeypatch.setattr(DataSession, "is_register", lambda self, key: True)
     monkeypatch.setattr(DataSession, "spans", lambda self, keys: True)
     for node in (cluster.first, cluster.fallback):
         assert str(cluster.call(node, line)).startswith("UNAVAILABLE")

@@ -128,7 +128,7 @@ POPS = [
 
 
 class Pipeline(Session):
-    """Its first command, a GET, is answered only after `go_on`."""
+    """Open a connection whose first command, a GET, is answered only after `go_on`."""
 
     def __init__(self, cluster: RedisCluster, *lines: str) -> None:
         node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
@@ -204,7 +204,7 @@ def test_a_pop_removes_nothing_if_its_client_has_left_during_an_earlier_command(
 
 
 class StalledClock:
-    """Jumps ahead while no timer fires."""
+    """A clock that jumps ahead without firing timers."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -127,7 +127,7 @@ def test_a_coordinator_that_missed_the_retry_learns_that_it_was_replaced(later: 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
 def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: bytes | None) -> None:
-    """It hears of the later write in its first round, and must not replace that in its second."""
+    """The put learns of the later write in its first round, and must not replace that write in its second."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"before", w=3)
     cluster.delay_ms[1] = 30

@@ -55,7 +55,8 @@ def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts:
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
         part = begin(cluster, key, 20)[1]
-        delete = f"KV.DEL {key} CTX {cluster.call(1, f'KV.GET {key}')[0].decode()}"  # It spares what it has not seen.
+        # The delete keeps members that it has not seen.
+        delete = f"KV.DEL {key} CTX {cluster.call(1, f'KV.GET {key}')[0].decode()}"
         reply = str(race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, delete))[0])
         if reply.startswith("UNKNOWN") and NOT_CONTINUED in reply:
             left.add(cluster.call(1, f"SCARD {key}"))

@@ -48,7 +48,7 @@ def record_at(cluster: SmallCluster, node: int, key: bytes) -> Record | None:
 
 
 def add_sibling(cluster: SmallCluster, node: int, value: bytes) -> None:
-    """Put a value that replaces nothing under the key `k`, and let it reach the replicas."""
+    """Put a sibling under the key `k` with the empty context, and let it reach the replicas."""
     assert isinstance(cluster.put(node, b"k", value, EMPTY_CONTEXT), PutResult)
     cluster.world.run(100)
 

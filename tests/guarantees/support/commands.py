@@ -18,7 +18,7 @@ every_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 
 
 def code_or_value(reply: Any) -> Any:
-    """The first word of an error, or any other reply as it is."""
+    """Return the first word of an error, or any other reply unchanged."""
     return str(reply).split()[0] if isinstance(reply, Exception) else reply
 
 

@@ -1,8 +1,8 @@
 """Damages files by truncation or by flipping a bit, and builds stores with known files.
 
-A test run tries a part of the offsets, every time the same. To try all of them (half an hour on one core):
-`QUORATE_EVERY_OFFSET=1 python -m pytest -s --timeout 1800 tests/guarantees/bad_disks/test_damaged_files.py`. That
-also shows how many there were and what became of them.
+A normal run tries a fixed sample of the offsets. To try all of them (half an hour on one core): `QUORATE_EVERY_OFFSET=1
+python -m pytest -s --timeout 1800 tests/guarantees/bad_disks/test_damaged_files.py`. That also prints the number of
+cases and their outcomes.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ def damaged(content: bytes, tried_max: int) -> Iterator[tuple[str, bytes]]:
 
 
 HIGH_WATER_MARK = "engine.high-water-mark"
-"""What the machine's memory knows of a store, as if it were one of the store's files."""
+"""The name under which the store's shared-memory marker is listed among its files."""
 HIGH_WATER_MARK_BYTES = 40
-"""What follows is the path of the store."""
+"""The store's path is appended to this command."""
 
 
 def files_of(folder: Path) -> dict[str, bytes]:
@@ -129,7 +129,7 @@ STORE_KEYS = {*ONCE_WRITTEN, b"k"}
 
 
 def judge(path: Path) -> tuple[str, OpenReport | None, str]:
-    """Open the store at `path` and read all of it. Returns its fate, its report and its log output."""
+    """Open the store at `path` and read all of it. Returns the outcome, its report and its log output."""
     try:
         engine = RocksDbEngine(path, lambda callback: None)
     except StartupError as error:
@@ -154,7 +154,7 @@ def _is_whole(engine: RocksDbEngine, space: Space) -> bool:
 
 
 def check(path: Path, what: str) -> str:
-    """Fails if the store lacks writes without reporting it. Returns what became of the store."""
+    """Fails if the store lacks writes without reporting it. Returns the outcome."""
     outcome, report, _ = judge(path)
     assert report is None or not report.fresh or report.may_have_lost_writes, f"{what}: not taken for a new store"
     if outcome == "missing":

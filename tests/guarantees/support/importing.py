@@ -33,7 +33,7 @@ class Killed(Exception):
 
 
 class Calls:
-    """Takes commands to the nodes in `order`, in turn, and is killed after `last` replies."""
+    """Sends commands to the nodes in `order`, in rotation, and is killed after `last` replies."""
 
     timeout_ms = 1_000.0
 

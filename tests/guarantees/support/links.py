@@ -26,7 +26,7 @@ ABOUT_RINGS = (
     protocol.RecoveryAnswer,
     protocol.RingAsk,
 )
-"""All that brings a ring. Gossip only says that there is a newer one."""
+"""The message types that carry a ring. Gossip only announces that a newer one exists."""
 
 
 def strict_cluster(size: int, strict: bool = True) -> MembershipCluster:

@@ -26,7 +26,7 @@ State = tuple[str, int] | None
 
 
 def applied(state: State, line: str) -> tuple[State, int | str]:
-    """What a single server holds and replies after a command."""
+    """Return the state and the reply of a single server after a command."""
     if line.startswith(("SET", "KV.PUT")):
         return ("INCR @", int(line.split()[2])), "OK"
     if line not in WRITES:

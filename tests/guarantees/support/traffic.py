@@ -29,7 +29,7 @@ TIMEOUT_MS = 10_000
 class SlowNetwork(MembershipCluster):
     """Messages take 1 to `DELAY_MAX_MS` milliseconds, most of them few; those of one connection stay in order.
 
-    Buckets are strict: where a fallback counts for a home that is merely slow, R + W > N promises nothing.
+    Buckets are strict: if a fallback could replace a slow replica, R + W > N would guarantee nothing.
     """
 
     def __init__(self, size: int, seed: int = 1) -> None:
@@ -49,7 +49,7 @@ class SlowNetwork(MembershipCluster):
 
 
 class Traffic:
-    """`clients` of one cluster; each thinks for about a second between two of its turns."""
+    """The clients of one cluster. Each waits about a second between two rounds of requests."""
 
     def __init__(self, cluster: MembershipCluster, keys: Iterable[bytes], clients: int, seed: int = 1) -> None:
         self.cluster = cluster
@@ -59,7 +59,7 @@ class Traffic:
         self.failures: list[Failure] = []
         self.answered = 0
         self._replaced_by: dict[bytes, list[bytes]] = {}
-        """Value → values of writes, all but those that were refused, whose writers had seen it."""
+        """Maps a value to the values of the writes that had seen it, except refused writes."""
         self._newest: dict[bytes, dict[bytes, bool]] = {}
         """Key → acknowledged values that no acknowledged write is known to have replaced."""
         self._random = random.Random(seed)
@@ -146,7 +146,7 @@ class Traffic:
         start(node, answer)
         look()
 
-    # --- what must hold ---
+    # --- Checks.
 
     def check_nothing_lost(self) -> None:
         """Check that every acknowledged write is stored, or was replaced by a chain of writes that ends in a stored

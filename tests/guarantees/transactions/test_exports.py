@@ -155,7 +155,7 @@ def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
 def test_the_primary_key_decides_the_intents_of_a_dead_coordinator(action: int, moved: int) -> None:
-    """The primary is in another bucket than the intent."""
+    """The transaction's primary key is in another bucket than the intent."""
     cluster = pair()
     cluster.interrupt(1, action)
     number = opened(cluster, 2, "c")
@@ -386,7 +386,7 @@ def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between
 
 
 def export(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *arguments: str) -> Result:
-    """A transfer comes before each request."""
+    """A transfer runs before each request."""
     cluster = TransactionCluster()
     cluster.client(1).call("MSET", "b:x", 100, "b:y", 100)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", properties, reply))

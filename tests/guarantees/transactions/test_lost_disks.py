@@ -55,13 +55,13 @@ def warned(cluster: TransferCluster) -> list[int]:
 
 
 def read(cluster: TransferCluster, key: str, node: int = 2) -> Any:
-    """The value, or "refused"."""
+    """Return the key's value, or "refused"."""
     reply = cluster.do(node, "GET", key)
     return reply if reply is None else int(reply) if isinstance(reply, bytes) else "refused"
 
 
 def until_filled(cluster: TransferCluster, *unreadable: str) -> None:
-    """Until the filling that precedes voting has ended. The `unreadable` keys are refused all the time."""
+    """Run until the emptied nodes are filled and can vote. The `unreadable` keys must be refused throughout."""
 
     def filled() -> bool:
         assert [read(cluster, key) for key in unreadable] == ["refused"] * len(unreadable)
@@ -495,7 +495,7 @@ def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are
 
 @pytest.mark.slow
 def test_a_bucket_stays_blocked_if_the_other_members_lose_their_disks_one_by_one() -> None:
-    """Each is filled from the others, so the debit outlives all disks that it was written to."""
+    """Each new disk is filled from the others, so the debit outlives all disks that it was written to."""
     cluster, credited = torn_among_five()
     for numbers in ([1, 3], [2], [4], [5]):
         start_empty(cluster, numbers)

@@ -91,7 +91,7 @@ def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction
 
 @pytest.mark.slow
 def test_force_names_a_bucket_that_loses_all_replicas_if_former_ones_may_have_some_keys() -> None:
-    """They drop their copies one by one after a move, so the credit could remain without the debit."""
+    """Former replicas drop their copies one by one after a move, so the credit could remain without the debit."""
     cluster = TransferCluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
@@ -246,7 +246,7 @@ def test_the_redis_forms_of_force_and_leave_accept_a_remedy() -> None:
 
 
 def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
-    """They are filled from the only remaining replica, which has half a transfer."""
+    """The new disks are filled from the only remaining replica, which has half a transfer."""
     cluster = TransferCluster(3, ("",))
     cluster.tear((1, 3))
     cluster.anti_entropy = True

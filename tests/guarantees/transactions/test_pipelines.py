@@ -1,4 +1,4 @@
-"""With `as_redis`, the commands of a connection take effect once, in the order sent, whatever becomes of the leader."""
+"""With `as_redis`, the commands of a connection take effect once, in the order sent, even if the leader fails."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def redis_cluster(size=3, **more):
 
 
 def counting(count, keys=("b:x", "c:y", "b:z")):
-    """Increments of `keys` in turn. In order, no key is ever ahead of an earlier one."""
+    """Return increments of `keys` in rotation. If they run in order, no key is ever ahead of an earlier one."""
     return [("INCR", key) for _ in range(count) for key in keys]
 
 

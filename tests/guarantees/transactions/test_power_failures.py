@@ -77,7 +77,7 @@ class Story:
         return [int(value) for value in self.ask(lambda: self.table.command("MGET", self.primary, self.other))]
 
     def transfer_until(self, action: int) -> Callable[[], None]:
-        """Run the transfer up to this step. Returns what sends the step. Later transactions are not held."""
+        """Run the transfer up to this step. Returns a function that sends the step. Later transactions are not held."""
         node: Any = self.cluster.machines[self.coordinator].node
         coordinator, kept = node.coordinator, list[Callable[[], None]]()
 
@@ -94,7 +94,7 @@ class Story:
         return kept[0]
 
     def black_out(self, losing: Collection[int], keeping: Collection[int] = ()) -> None:
-        """The disks of `losing` lose all that is not synced, and those of `keeping` nothing."""
+        """The disks of `losing` lose all unsynced writes, and those of `keeping` lose none."""
         for number in keeping:
             self.cluster.machines[number].disk.write_back()
         for number in [*losing, *keeping]:
@@ -109,7 +109,7 @@ class Story:
         return b"" if stored is None else unpack(self.locate(key), stored)[2]
 
     def stall_syncs(self, numbers: Collection[int] = ()) -> None:
-        """Of these nodes or all, until a blackout."""
+        """Hold back the disk syncs of these nodes, by default all, until a blackout."""
         for number in numbers or self.cluster.machines:
             self.cluster.machines[number].disk.sync_min_ms = 1e9
 
@@ -132,7 +132,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
     story = Story()
     send_resolution = story.transfer_until(APPLY)
     losing = story.replicas(getattr(story, loser))
-    if moment == "resolving":  # For so long that the coordinator could remove the mark.
+    if moment == "resolving":  # Long enough for the coordinator to remove the commit record.
         story.stall_syncs(losing)
         send_resolution()
         story.pass_ms(FORGET_AFTER_MS + 2_000)
@@ -200,7 +200,7 @@ def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> 
 def test_writes_of_one_key_wait_for_no_sync() -> None:
     story = Story()
     story.ask(lambda: story.table.multi(story.transfer))
-    story.pass_ms(100)  # The mark is still there.
+    story.pass_ms(100)  # The commit record is still there.
     story.stall_syncs()
     for key in (story.primary, story.other):
         assert story.succeeds(story.table.command("INCR", key))

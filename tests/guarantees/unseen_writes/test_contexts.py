@@ -322,7 +322,7 @@ def test_the_sibling_limit_never_stops_repair() -> None:
 
 
 def written_by(actors: int) -> Record:
-    """One value, overwritten once by each of so many actors."""
+    """Return one value that this many actors have each overwritten once."""
     record = None
     for number in range(actors):
         actor = make_actor(number % 1000 + 1, 1_000_000 + number)

@@ -267,7 +267,7 @@ def put_beside(cluster: MembershipCluster, node: int, value: bytes, **more: Any)
 
 @pytest.mark.parametrize("here", [False, True])
 def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
-    """`here`: its holder has become a replica meanwhile, and merges it into its own record."""
+    """With `here`, the hint's holder has become a replica, and merges the hint into its own record."""
     cluster = strict_cluster(5, strict=False)
     set_conflicts(cluster, "lww")
     write_replicas, fallbacks = cluster.preference_list(b"k")

@@ -221,7 +221,7 @@ def test_a_copy_keeps_the_string_of_another_region_and_its_lifetime() -> None:
 
 
 def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]) -> list[Any]:
-    """The list gets the result of the edit."""
+    """The returned list receives the result of the edit."""
     ports, results = cluster.ports[node], list[Any]()
     session = Session(Database(cluster.nodes[node], ports, ports, lambda: 0.5))
     cluster.world.at(delay_ms, lambda: session.run(edit(session), results.append))

@@ -125,7 +125,7 @@ def test_store_commands_on_one_key_run_one_after_the_other(
 
 
 class Stalled:
-    """A store at the node `second`, whose first write waits until `resume`."""
+    """Begin a store command at the node `second`. Its first write waits until `resume`."""
 
     def __init__(self, cluster: RedisCluster, line: str) -> None:
         self._cluster, self._node, self._held = cluster, cluster.nodes[cluster.second], list[Any]()

@@ -31,7 +31,7 @@ SUBJECTS = (
     PageLogs,
     PinnedBucket,
 )
-"""In the order in which they are stored."""
+"""The parts, in the order in which they are stored."""
 SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
 
@@ -45,9 +45,9 @@ TYPED = [
     (["INCR {}", f"EXPIRE {{}} {DAY_S}", "INCR {}"], "GET {}", b"2"),
     (["HSET {} a 1", f"EXPIRE {{}} {DAY_S}"], "HLEN {}", 1),
 ]
-"""In both kinds of bucket. The last two have a lifetime."""
+"""The samples for both kinds of bucket. The last two have a TTL."""
 DECIDED = [(["RPUSH {} a b c", "LPOP {}"], "LRANGE {} 0 -1", [b"b", b"c"]), (["SET {} me NX"], "GET {}", b"me")]
-"""Only in `conflicts=none` buckets."""
+"""The samples for `conflicts=none` buckets only."""
 
 
 class Contents:
@@ -124,7 +124,7 @@ class Contents:
                 assert shop.get("carts:text") == "Grüße".encode()
 
     def check_changes(self, nodes: Deployment) -> None:
-        """What the old release wrote can be changed. This alters the contents, so it comes last."""
+        """Check that the old release's data can be changed. This alters the contents, so it comes last."""
         assert run_application(nodes, CURRENT, "overwrite", self._contexts) == {"kept": ["after"], "merged": ["after"]}
         if self.has_types:
             with nodes.redis(1) as db:

@@ -11,9 +11,9 @@ from tests.releases.deployment import Deployment
 from tests.releases.installed import Release
 
 SCORES = {f"member {number}".encode(): number for number in range(1_100)}
-"""Enough for several pages, and for a copy to build its tree in steps."""
+"""Enough members for several pages, and for a copy to build its tree in steps."""
 COUNTERS = [f"counter {number}" for number in range(300)]
-"""Enough for their observed resets to go into a tree."""
+"""Enough counters for their observed resets to go into a tree."""
 RESET = DELETED, THINNED, RENEWED = ("types:{m}deleted", "types:{m}thinned", "types:{m}renewed")
 """One hash for each kind of tree: resets, removals and checkpoints. They have the same replicas."""
 BUSY_MEMBERS, CHANGED = 200, 20

@@ -30,4 +30,4 @@ class Subject:
         """`nodes` are a new cluster, which stays empty."""
 
     def check_changes(self, nodes: Deployment) -> None:
-        """What the release wrote can be changed."""
+        """Check that the release's data can be changed."""

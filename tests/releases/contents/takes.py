@@ -6,7 +6,7 @@ from tests.releases.application import DAY_S
 from tests.releases.contents.subject import Subject
 
 KEYS = 12
-"""Enough for n1 to grant some of their leases."""
+"""Enough keys for n1 to grant some of their leases."""
 
 
 class Edits(Subject):

@@ -1,4 +1,4 @@
-"""A candidate's proof: good on the connection that it was made for, and nowhere else."""
+"""A candidate's proof is valid only on the connection that it was made for."""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ def test_a_replaced_member_is_dropped_from_the_roster() -> None:
 
 
 def test_a_member_whose_join_was_aborted_is_dropped_from_the_roster() -> None:
-    """It loses its connection as that member, but may reconnect as an unknown node."""
+    """The member loses its connection, but may reconnect as an unknown node."""
     made = roster([*MEMBERS, make_member(4)])
     assert made.change(MEMBERS, [], []) == [4]
     assert made.peer(4) is None and made.admits(make_member(4))

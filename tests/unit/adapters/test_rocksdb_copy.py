@@ -1,4 +1,4 @@
-"""Copies of a database that is being written to: each has everything that was written before it was ordered."""
+"""A copy of a database under load has everything that was written before the copy was requested."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ COPIES = 8
 
 @pytest.fixture
 def engine(tmp_path: Path) -> Iterator[RocksDbEngine]:
-    """With small memtables, so that tables are written and merged all the time."""
+    """An engine with small memtables, so that tables are written and compacted all the time."""
     made = RocksDbEngine(tmp_path / "store", lambda callback: callback(), write_buffer_bytes=MIB)
     yield made
     made.close()
 
 
 def rows_in(copy: Path) -> dict[Space, int]:
-    """How many rows there are; they are numbered without a gap."""
+    """Return the number of rows, which must be numbered without a gap."""
     snapshot = Snapshot(copy)
     found = {}
     for space in (Space.DATA, Space.HINTS):
@@ -78,7 +78,7 @@ def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp
 def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it held is in a table by then, which the manifest that was copied does not name."""
+    """By then, the log's data is in a table file that the copied manifest does not list."""
     engine.write([(Space.DATA, bytes(8), b"v")])
     logs = list((tmp_path / "store" / "rocksdb").glob("*.log"))
     copy_file = shutil.copyfile
@@ -129,7 +129,7 @@ def test_tables_that_are_not_needed_are_left_out(engine: RocksDbEngine, tmp_path
 def test_a_copy_needs_no_folder_for_temporary_files(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A container with a read-only file system has none."""
+    """A container with a read-only file system has no such folder."""
     monkeypatch.setenv("TMPDIR", "/proc")
     python = tmp_path / "python"
     python.write_text(f"""#!/bin/sh\n[ "$TMPDIR" = "{tmp_path}" ] && exec {sys.executable} "$@"\n""")
@@ -146,7 +146,8 @@ def files_with(directory: Path, text: bytes) -> list[str]:
 
 @pytest.mark.extended
 def test_a_copy_has_no_secrets_of_the_cluster(engine: RocksDbEngine, tmp_path: Path) -> None:
-    """They are in the ring, which each node's store has; one may be in a table and one still in the log."""
+    """The secrets are in the ring, which each store holds. One copy may be in a table file, and one still in the
+    log."""
     secrets = [os.urandom(32).hex().encode() for _ in range(3)]
     for number, secret in enumerate(secrets):
         engine.write([(Space.META, b"ring", secret), (Space.DATA, number.to_bytes(8, "big"), b"v" * 100)])

@@ -127,7 +127,7 @@ def test_without_shared_memory_an_unclean_stop_is_treated_as_suspect(
 def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It replaces /dev/shm on macOS."""
+    """POSIX shared memory replaces /dev/shm on macOS."""
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
     store, snapshot = tmp_path / "n1", tmp_path / "snapshot"
     engine = opened(store, loop)
@@ -153,7 +153,7 @@ def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
 def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    """A node that stops, even cleanly, before it has acted on the finding gets it again."""
+    """A node that stops, even cleanly, before it has acted on the report gets the report again."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
     opened(tmp_path / "n1", loop).close()

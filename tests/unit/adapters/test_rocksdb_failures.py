@@ -1,4 +1,5 @@
-"""Failing and damaged disks, directories in use: the adapter says what is wrong, and never acknowledges falsely."""
+"""On failing or damaged disks, and in a directory in use, the adapter names the cause and never acknowledges
+falsely."""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 8 MiB of its own."""
+    """A separate file system of 8 MiB."""
     mount_point = tmp_path / "small"
     mount_point.mkdir()
     mount = shutil.which("mount")
@@ -58,7 +59,7 @@ def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError
 
 @pytest.mark.extended
 def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
-    """ENOSPC by name, no later write or sync succeeds, and what was written before is there."""
+    """The error names ENOSPC, no later write or sync succeeds, and earlier writes are kept."""
     path = small_disk / "n1"
     engine = opened(path, loop)
     written = 0

@@ -16,7 +16,7 @@ BROKEN = StorageError("EIO")
 
 
 class Disk:
-    """Each `flush` announces itself, then waits to be let through."""
+    """A disk whose `flush` signals that it has begun, and then blocks until the test releases it."""
 
     def __init__(self) -> None:
         self.begun = threading.Semaphore(0)

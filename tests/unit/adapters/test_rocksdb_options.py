@@ -1,4 +1,4 @@
-"""A read costs about the block that it looks for, however many keys the store holds and however small its cache is."""
+"""A read costs about one block, however many keys the store holds and however small its cache is."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_read_does_not_load_the_whole_filter_of_a_file(tmp_path: Path, wanted:
 
 @pytest.mark.extended
 def test_several_small_memtables_make_one_table(tmp_path: Path) -> None:
-    """Small ones are quick to insert into; a table for each would be merged again and again."""
+    """Small memtables are quick to insert into, but one table file for each would be compacted again and again."""
     engine = RocksDbEngine(tmp_path, lambda call: call(), write_buffer_bytes=8 * MIB)
     noise = random.Random(2)
     for number in range(1_000):
@@ -66,7 +66,7 @@ def test_several_small_memtables_make_one_table(tmp_path: Path) -> None:
     engine.close()
     flushes = [event for event in events_of(tmp_path) if event["event"] == "flush_started"]
     assert flushes[0]["flush_reason"] == "Write Buffer Full"
-    # Later ones may find what an earlier one has left.
+    # Later reads may find blocks that an earlier one has cached.
     assert flushes[0]["num_memtables"] >= 4
 
 
@@ -79,7 +79,7 @@ def test_the_write_rate_of_flushes_is_limited(tmp_path: Path) -> None:
 
 
 def test_every_memtable_has_a_filter_of_whole_keys(tmp_path: Path) -> None:
-    """Without one a get looks into each memtable before it comes to the tables."""
+    """Without a filter, a get searches each memtable before it reaches the table files."""
     RocksDbEngine(tmp_path, lambda call: call()).close()
     assert all(float(ratio) > 0 for ratio in options_of(tmp_path, "memtable_prefix_bloom_size_ratio"))
     assert set(options_of(tmp_path, "memtable_whole_key_filtering")) == {"1"}

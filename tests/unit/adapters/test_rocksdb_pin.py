@@ -1,4 +1,4 @@
-"""What pins keep in memory."""
+"""The memory that pinned snapshots hold is bounded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The threads in which RocksDB flushes and merges give way to the loop."""
+"""RocksDB's flush and compaction threads have a lower priority than the event loop."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class Cancelled:
 
 
 class ManualScheduler:
-    """Runs what is due when the test says so."""
+    """A scheduler that runs due callbacks only when the test asks."""
 
     def __init__(self) -> None:
         self.due: list[Callable[[], None]] = []

@@ -30,7 +30,7 @@ HERE, ELSEWHERE = "10.0.0.1:5000", "10.0.0.2:5000"
 
 
 class LockTable:
-    """Logins whose hashes are computed when the test says so."""
+    """Logins whose password hashes are computed only when the test asks."""
 
     def __init__(self, password: str | None = "sesame", held: bool = False) -> None:
         self.world = World()
@@ -93,7 +93,7 @@ def test_correct_credentials_are_hashed_only_once() -> None:
 
 
 def test_all_clients_of_a_host_can_log_in_at_once() -> None:
-    """After a restart of the node, before it has seen any of them."""
+    """The node has just restarted, and has not seen any of these clients yet."""
     lock_table = LockTable(held=True)
     waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.1:{port}") for port in range(1_000)]
     lock_table.release()
@@ -101,7 +101,7 @@ def test_all_clients_of_a_host_can_log_in_at_once() -> None:
 
 
 def test_a_random_password_needs_no_slow_hash() -> None:
-    """So applications can log in while strangers keep the thread busy, and hundreds of them after a restart."""
+    """Applications can then log in while attackers keep the hashing thread busy, even hundreds after a restart."""
     lock_table = LockTable(held=True)
     lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_random(b"random", bytes(SALT_BYTES))])})
     assert name_of(lock_table.check("shop", "random")) == "shop"

@@ -1,4 +1,4 @@
-"""Budgets, background admission and the concurrency limit: bounds that hold and controllers that come back."""
+"""Budgets, background admission and the concurrency limit keep their bounds, and recover after overload."""
 
 from __future__ import annotations
 

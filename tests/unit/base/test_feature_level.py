@@ -64,7 +64,7 @@ def test_a_member_with_an_older_version_blocks_raising_the_level():
 
 
 def test_a_member_that_is_down_blocks_raising_the_level():
-    """It may come back with an older program."""
+    """The member may come back with an older version."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     cluster.kill(3)
     refused = raised(cluster)

@@ -1,4 +1,4 @@
-"""Names of keys and where they live: what must agree with Redis Cluster, and what must never collide."""
+"""Key names and slots agree with Redis Cluster, and storage keys never collide."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ names = tricky | st.binary(max_size=KEY_BYTES_MAX)
 @examples(30)
 @given(names)
 def test_each_key_has_exactly_one_redis_name(name: bytes) -> None:
-    """So its slot is the one that cluster clients compute from what they send."""
+    """The key's slot is then the one that cluster clients compute from the name that they send."""
     assert canonical_name(*split_name(name)) == name
 
 

@@ -1,4 +1,4 @@
-"""Latency histograms, against a sorted list; and what "lately" covers."""
+"""Latency histograms agree with a sorted list, and recent statistics drop old samples."""
 
 from __future__ import annotations
 

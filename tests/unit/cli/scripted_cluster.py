@@ -56,7 +56,7 @@ class Cluster:
         self.blocked: list[str] = []
         self.consequences: list[str] = []
         self.dies_at: tuple[int, bytes] | None = None
-        """(which node, at which command): it says nothing from then on."""
+        """(node, command): the node stops responding from that command on."""
         self.dead: set[int] = set()
         self.nodes = [ScriptedNode(lambda command, n=n: self.answer(n, command)) for n in range(nodes)]
 
@@ -123,7 +123,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """Three nodes; the commands do not wait between two questions."""
+    """Three scripted nodes. Commands poll them without pauses."""
     monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
     made = Cluster(3)
     yield made

@@ -25,7 +25,7 @@ class ScriptedNode:
         self.address = f"127.0.0.1:{port}"
         self.commands: list[list[bytes]] = []
         self.last_words = b""
-        """It closes the connection when it has answered this command."""
+        """The node closes the connection after it has answered this command."""
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 

@@ -1,4 +1,4 @@
-"""Calls of an asynchronous client that wait for their turn: who goes first, and who gives up when."""
+"""The queue of an asynchronous client's calls: their order, and when they time out."""
 
 from __future__ import annotations
 

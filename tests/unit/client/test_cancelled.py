@@ -1,4 +1,5 @@
-"""What follows a put whose caller was cancelled. The node may do it all the same, and only one node keeps an order."""
+"""The requests that follow a cancelled put. The node may still apply that put, and only a single node keeps an
+order."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""What `connect` makes of URLs and environment variables, and that it shows no password."""
+"""How `connect` parses URLs and environment variables, without ever showing a password."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""The two clients as names: alike, and loaded only when they are asked for."""
+"""The two clients have the same public names, and are imported only on first use."""
 
 import asyncio
 import inspect

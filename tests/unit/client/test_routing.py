@@ -1,4 +1,4 @@
-"""The choice of nodes: straight to a replica, around what is slow or silent, along with the ring."""
+"""Routing sends requests straight to a replica, avoids slow or silent nodes, and follows the ring."""
 
 from collections import Counter
 

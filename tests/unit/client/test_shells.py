@@ -41,7 +41,8 @@ def play(flavour: str) -> Callable[..., None]:
 
 
 def on(verb: bytes, *replies: object) -> Callable[[list[bytes]], object]:
-    """A script: these replies to `verb`, one after the other, the last for ever; the rest as usual."""
+    """Return a script that gives these replies to `verb` in order, and repeats the last. Other commands are
+    unaffected."""
     left = list(replies)
 
     def script(arguments: list[bytes]) -> object:
@@ -53,7 +54,7 @@ def on(verb: bytes, *replies: object) -> Callable[[list[bytes]], object]:
 
 
 def whoever_comes_first(cluster: FakeCluster, verb: bytes, reply: object) -> list[FakeNode]:
-    """The node that is sent the first `verb` answers it with `reply`, always; gives a list that will name it."""
+    """The first node that receives `verb` always answers it with `reply`. Returns a list that will hold that node."""
     chosen: list[FakeNode] = []
 
     def script_of(node: FakeNode) -> Callable[[list[bytes]], object]:
@@ -238,7 +239,7 @@ def test_a_call_waits_until_overload_ends(play) -> None:
 
 
 def test_the_clock_offset_is_measured_again_after_clocks_drift_apart(play) -> None:
-    """As after one of the machines was suspended: the node takes every write on the connection to be late."""
+    """After one of the machines was suspended, the node considers every write on the connection late."""
 
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes

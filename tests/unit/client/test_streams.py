@@ -161,7 +161,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
             nonlocal hangs
             if not hangs and arguments[0] != b"KV.GET":
                 return None
-            hangs = True  # From now on nothing is answered, nor is another connection introduced.
+            hangs = True  # From now on, the node answers no request and completes no handshake.
             loop.call_soon_threadsafe(arrived.set)
             return HANG
 

@@ -1,4 +1,4 @@
-"""`update` keeps the stored fields that a bucket's type lacks, or refuses."""
+"""`update` keeps the stored fields that a bucket's type lacks, or refuses the update."""
 
 import itertools
 import json

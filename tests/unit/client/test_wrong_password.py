@@ -1,4 +1,4 @@
-"""Refused credentials: reported at once, not sent again and again, and no reason to stop while another node accepts."""
+"""Refused credentials are reported immediately and not resent. The client continues while another node accepts them."""
 
 from __future__ import annotations
 

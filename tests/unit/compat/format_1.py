@@ -24,7 +24,7 @@ CLUSTER_ID = "c" * 32
 SECRET = "5e" * 32
 PARTITIONS = 16
 EPOCH = 220_000_000 << 17
-"""Minted in December 2026."""
+"""An epoch from December 2026."""
 A, B = 1 << 48 | EPOCH, 2 << 48 | EPOCH
 DEFAULTS = {"n": 3, "r": 2, "w": 2, "conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
 

@@ -1,4 +1,5 @@
-"""The paper's story on five nodes that consist of `dynamo/` alone. As a program, it prints the modules that it used."""
+"""The Dynamo paper's scenario on five nodes that consist of `dynamo/` alone. As a program, it prints the modules that
+it used."""
 
 import sys
 from itertools import permutations

@@ -1,4 +1,4 @@
-"""Workers of a host: how they are called, and where replicas lie among them."""
+"""The names of a host's workers, and the placement of replicas among them."""
 
 from __future__ import annotations
 

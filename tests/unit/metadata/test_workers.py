@@ -10,7 +10,7 @@ from tests.unit.membership_cluster import MembershipCluster
 
 
 def with_waiting_host(name: str, *indices: int, host: str = "h9") -> MembershipCluster:
-    """Three members with data, and the workers of a host that may come in."""
+    """Three members with data, and the workers of a host that waits to join."""
     cluster = MembershipCluster(3)
     cluster.stock()
     for place, index in enumerate(indices, start=1):

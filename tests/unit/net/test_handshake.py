@@ -1,4 +1,4 @@
-"""The handshake: who is admitted, who is refused and why, and that a third party in between gains nothing."""
+"""The handshake admits members, refuses other peers with a reason, and gives a man in the middle nothing."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_the_accepting_side_identifies_its_peer_before_the_dialling_side_does() 
     assert ours.done
 
 
-# Who is refused.
+# Refused peers.
 
 
 def test_another_cluster_is_refused_by_its_id() -> None:
@@ -293,13 +293,13 @@ def test_a_hello_of_a_later_version_may_have_more_fields() -> None:
     assert acceptor().receive(encode([*hello, "new", {"field": 1}])) is not None
 
 
-# A third party in between.
+# A man in the middle.
 
 
 @examples(40)
 @given(st.integers(0, 3), st.data())
 def test_tampering_with_a_handshake_makes_both_sides_fail(step: int, data: st.DataObject) -> None:
-    """Whichever frame is altered, the side that would have finished on it, or on what follows, does not."""
+    """If any frame is altered, its receiver does not complete the handshake."""
     ours, theirs = dialer(), acceptor()
     sides, body = (theirs, ours), ours.start()
     for turn in range(4):
@@ -366,7 +366,7 @@ def test_the_handshake_proof_covers_both_identities_and_nonces() -> None:
     assert len({base, *others}) == 5
 
 
-# Frames out of place.
+# Frames in the wrong order.
 
 
 @pytest.mark.parametrize(
@@ -446,7 +446,7 @@ def test_a_removal_is_proven_by_whichever_key_both_have() -> None:
 
 
 def test_a_relay_between_two_members_is_detected() -> None:
-    """It knows no secret, and passes every frame on. Each side has seen the certificate of the relay, or its own."""
+    """The relay knows no secret, and forwards every frame. Each side has seen the relay's certificate, or its own."""
     ours, theirs = dialer(), acceptor()
     assert theirs.start(b"the certificate of the acceptor") is None
     hello = theirs.receive(ours.start(b"the certificate of the relay") or b"")

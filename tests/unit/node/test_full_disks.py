@@ -1,4 +1,4 @@
-"""A node without room refuses writes. What makes room goes on: handing over, and deleting what others keep now."""
+"""A node with a full disk refuses writes, but still hands over data and deletes what other nodes now store."""
 
 from __future__ import annotations
 

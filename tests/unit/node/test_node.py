@@ -430,7 +430,7 @@ def test_excess_requests_are_shed_immediately() -> None:
 
 
 def test_forty_writers_without_contexts_hit_the_sibling_limit_with_a_clear_error() -> None:
-    """Siblings are capped towards clients."""
+    """The sibling limit applies to clients' writes."""
     cluster = SmallCluster()
     results = [cluster.put(1, b"k", b"%d" % index, EMPTY_CONTEXT) for index in range(101)]
     assert all(isinstance(result, PutResult) for result in results[:100])

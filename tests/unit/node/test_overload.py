@@ -1,4 +1,4 @@
-"""Overload on whole nodes: what sheds, with what answer, and what must not be taken for overload."""
+"""Overload on whole nodes: which requests are shed, their replies, and what must not be mistaken for overload."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a process does to itself."""
+"""The settings that a node applies to its own process."""
 
 from __future__ import annotations
 

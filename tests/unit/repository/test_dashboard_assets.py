@@ -1,4 +1,4 @@
-"""The files of the dashboard: that they are whole, keep to themselves, and are served so that nothing else can run."""
+"""The dashboard's files are complete, load nothing external, and are served with a strict security policy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""deploy/: the node accepts how it is started there, and the tools that read these files accept them."""
+"""Nodes accept the start commands in deploy/, and the tools that read those files accept them."""
 
 from __future__ import annotations
 

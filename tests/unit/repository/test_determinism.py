@@ -1,4 +1,5 @@
-"""A node touches the world through ports alone, so the simulator runs production code, and a seed repeats exactly.
+"""A node reaches the outside world only through ports, so the simulator runs production code, and a seed repeats
+exactly.
 
 The layers of a node have a list of what they *may* import, so an unforeseen clock, random source or thread is refused
 too. Extend it only by modules without time, randomness, IO and threads.
@@ -49,7 +50,7 @@ PURE_MODULES = frozenset(
 )
 """What pure modules may import from outside the project."""
 NODE_MODULES = PURE_MODULES | {"contextlib", "logging"}
-"""The node may say what it does; a log line changes nothing that it decides."""
+"""Logging is allowed, because a log line changes none of the node's decisions."""
 DATA_MODULES = PURE_MODULES | {"contextlib", "copy", "json"}
 PURE_LAYERS = {
     **dict.fromkeys(("base", "storage", "net", "dynamo", "metadata", "replica", "node"), NODE_MODULES),
@@ -61,7 +62,7 @@ UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exe
 """Calls that differ between two runs of one seed, or reach around the ports."""
 
 ORDER_FREE = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
-"""What a generator over a set may be handed to: the order does not show in the result."""
+"""Functions that may consume a generator over a set, because their result does not depend on the order."""
 
 
 def impure_imports(file: SourceFile) -> list[str]:

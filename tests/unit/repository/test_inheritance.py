@@ -1,4 +1,4 @@
-"""A reader finds a class's behaviour in at most three classes of ours. Exception classes may be deeper."""
+"""A class's behaviour is spread over at most three of our classes. Exception classes may be deeper."""
 
 import importlib
 

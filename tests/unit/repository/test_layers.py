@@ -46,5 +46,6 @@ def test_front_ends_leave_changes_to_the_data_layer() -> None:
 
 
 def test_the_store_does_not_import_its_testing_package() -> None:
-    """Neither by an import nor by a name in a string: the command line finds it through its entry points."""
+    """The store names the package neither in an import nor in a string. The command line finds it through entry
+    points."""
     assert [file.path for file in source_files("src/quorate") if TESTING in file.text] == []

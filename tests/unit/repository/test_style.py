@@ -1,4 +1,5 @@
-"""What the linters do not hold: small functions, a purpose for each module, no sleeps, no imports of test files.
+"""Style rules that the linters do not check: small functions, a purpose for each module, no sleeps, no imports of test
+files.
 
 The exceptions are a ratchet: an entry that is no longer needed must go, and a new one needs a reason beside it.
 """
@@ -27,10 +28,9 @@ PATIENT_FILES = frozenset(
         "src/quorate/cli/import_export/redis/copier.py",
     }
 )
-"""May call `time.sleep`: a start waits, boundedly, for the lock of a process that is just ending; a command that looks
-on at a change of membership asks again now and then, and one with a time limit until that is reached; closing a store
-polls for the end of its flush, because RocksDB's own wait can hang; commands poll a backfill or a change feed; the
-synchronous client pauses between retries."""
+"""The files that may call `time.sleep`. A start waits for the lock of a process that is ending. Commands poll a
+membership change, a backfill or a change feed. Closing a store polls for the end of its flush, because RocksDB's own
+wait can hang. The synchronous client pauses between retries."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
 SLEEPS = frozenset({"time.sleep", "asyncio.sleep"})
@@ -38,7 +38,7 @@ CLOCKLESS_TESTS = tuple(f"tests/{kind}/" for kind in ("unit", "property", "confo
 
 
 def style_breaches(file: SourceFile) -> list[str]:
-    """What is wrong with one file, as lines for a person to read."""
+    """Return the style violations of one file, as readable lines."""
     tree = file.tree()
     breaches = []
     if file.text.strip() and not ast.get_docstring(tree):
@@ -78,7 +78,7 @@ def _banned(file: SourceFile, name: str, arguments: str) -> bool:
     if name in BANNED_CALLS:
         return True
     if arguments == "0":
-        return False  # a sleep of nothing waits for the loop's next turn, not for the clock
+        return False  # A sleep of zero waits for the loop's next turn, not for the clock.
     if file.path.startswith(CLOCKLESS_TESTS):
         return name in SLEEPS
     return name == "time.sleep" and file.path.startswith("src/") and file.path not in PATIENT_FILES

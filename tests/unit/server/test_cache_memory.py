@@ -1,4 +1,4 @@
-"""Caches take a share of the memory that there is, and no more than a control group allows."""
+"""Caches take a share of the available memory, and no more than the control group allows."""
 
 from __future__ import annotations
 

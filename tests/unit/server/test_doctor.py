@@ -1,4 +1,4 @@
-"""What `quorate doctor` makes of what it finds; tests/integration/test_doctor.py has it look at real nodes."""
+"""How `quorate doctor` judges its findings. tests/integration/test_doctor.py runs it on real nodes."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from tests.unit.small_cluster import DictEngine, Ports, World
 
 
 class Bench:
-    """A queue in front of a dictionary, and what it told its waiters."""
+    """A commit queue over a dictionary, which records the results that its waiters get."""
 
     def __init__(self) -> None:
         self.world = World()
@@ -119,8 +119,8 @@ def test_a_failed_fsync_acknowledges_no_write() -> None:
 
 
 def test_after_a_failure_no_write_is_reported_as_durable_even_an_earlier_one() -> None:
-    """A write of what the store holds already waits for the others of its turn and queues nothing; then
-    the disk fails at something else."""
+    """A write that changes nothing queues no data, but waits for the other writes of its turn. The disk then fails on
+    one of those."""
     bench = Bench()
     bench.queue.wait(False, bench.note, "there already")
     bench.queue.wait(True, bench.note, "there already, synced")

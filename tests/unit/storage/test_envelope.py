@@ -1,4 +1,4 @@
-"""The envelope: any change of a stored record, anywhere, is noticed."""
+"""The envelope's checksum detects any change of a stored record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The record cache: never wrong, never above its bound, and it keeps what is used."""
+"""The record cache never returns a wrong value, stays within its limit, and keeps recently used entries."""
 
 from __future__ import annotations
 

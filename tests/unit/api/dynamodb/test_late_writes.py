@@ -61,7 +61,7 @@ def send(cluster: TableCluster, write: str, key: str, node: int = 1, is_retry: b
 
 
 def stall(cluster: TableCluster, write: str) -> Callable[[], Reply]:
-    """Stop a write just after its node has checked the table. The result lets it continue."""
+    """Stop a write just after its node has checked the table. Returns a function that lets it continue."""
     database = cluster.parts(1)[0]
     database.store = stalled = StalledStore(database.store)  # type: ignore[assignment]
     replies = cluster.send(WRITES[write]("0")[0], {"TableName": TABLE, **WRITES[write]("0")[1]})
@@ -92,7 +92,7 @@ def table_at(cluster: TableCluster, node: int) -> dict[str, Document]:
 
 
 def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
-    """Enable a stream and scan the table. The result applies the stream to that scan."""
+    """Enable a stream and scan the table. Returns a function that applies the stream to that scan."""
     arn = cluster.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
     copy = table_at(cluster, 2)
 

@@ -1,4 +1,4 @@
-"""Query and Scan, of tables and indexes, against a sorted list."""
+"""Query and Scan, on tables and indexes, agree with a sorted list."""
 
 from __future__ import annotations
 

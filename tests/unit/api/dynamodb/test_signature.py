@@ -1,4 +1,4 @@
-"""Signatures, against botocore's signer."""
+"""Signature checks agree with botocore's signer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables: their life, rights, time to live, and what they need of the cluster."""
+"""Tables: their life cycle, rights, time to live, and requirements on the cluster."""
 
 from __future__ import annotations
 

@@ -71,8 +71,8 @@ def test_a_foreign_host_reads_nothing_and_changes_nothing() -> None:
 
 
 def test_a_client_with_the_password_may_use_any_host_name() -> None:
-    """Prometheus got 421 until http_hosts was set. A page with a rebound name cannot have the password, and its reader
-    must not be asked for it."""
+    """Scrapers use arbitrary host names. A page that uses DNS rebinding cannot have the password, and its user must not
+    be prompted for it."""
 
     async def story(http: Session) -> None:
         for authorization, status in (("Bearer secret", 200), ("Bearer wrong", 421), ("", 421)):

@@ -1,4 +1,4 @@
-"""The table of routes, and the OpenAPI document that is made of it."""
+"""The table of routes, and the OpenAPI document that is generated from it."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_the_api_includes_every_specified_route() -> None:
 
 @pytest.mark.extended
 def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
-    """The kinds that the code names, against the table of kinds, and their statuses against the routes."""
+    """Every error kind in the code is in the table of kinds, and some route declares its status."""
     named: set[str] = set()
     for path in HTTP.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -108,7 +108,7 @@ def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
 
 
 def test_response_schemas_have_no_duplicate_field() -> None:
-    """A type of the OpenAPI document is named once: two of one name would describe each other."""
+    """Each type of the OpenAPI document has a unique name, or one would overwrite the other."""
     modules = (documents, buckets, health, operator_actions, core_documents)
     defined = [name for one in modules for name, kind in vars(one).items() if inspect.getmodule(kind) is one]
     kinds = [name for name in defined if name.endswith(("Document", "Request"))]

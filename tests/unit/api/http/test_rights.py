@@ -1,4 +1,4 @@
-"""Rights on the HTTP port: what each call needs, and what a user without it gets to know."""
+"""Rights on the HTTP port: the right that each route needs, and what a refusal reveals."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_user_reaches_only_its_buckets() -> None:
 
 @pytest.mark.parametrize("users", [{}, {"shop": user(read=("carts",)), "eve": user(read=("carts",))}])
 def test_rights_that_are_revoked_while_a_body_arrives_are_enforced(users: dict[str, User]) -> None:
-    """A slow body may take as long as it likes."""
+    """A slow body can take arbitrarily long to arrive."""
 
     async def story(http: Session) -> None:
         http.server.logins.renew({"shop": SHOP, "eve": user(admin=True)})

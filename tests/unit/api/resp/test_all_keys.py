@@ -21,7 +21,7 @@ def session_with_names() -> Session:
 
 
 def session_of_shop() -> Session:
-    """It may write carts and read the default bucket; there is also a bucket of others."""
+    """The user may write `carts` and read the default bucket, but has no right to a third bucket."""
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("default",), write=("carts",))})
     admin = Session(server=session.server)
@@ -86,7 +86,7 @@ def test_names_that_do_not_fit_in_a_reply_are_refused(monkeypatch: pytest.Monkey
 
 
 def test_a_flush_ends_when_its_client_has_gone(caplog: pytest.LogCaptureFixture) -> None:
-    """It would delete what clients write after they have stopped waiting for it."""
+    """Otherwise the flush would delete what clients write after they have stopped waiting for it."""
     session = Session()
     session.call("MSET", *[part for index in range(LIST_PAGE_KEYS_MAX + 1) for part in (f"k{index}", "v")])
     session.store.mode = "held"

@@ -1,4 +1,4 @@
-"""DEL, GETDEL and GETSET beside other clients of the same node: each is one event, so nothing is lost or done twice."""
+"""DEL, GETDEL and GETSET are atomic among concurrent clients of one node: no value is lost or returned twice."""
 
 from __future__ import annotations
 

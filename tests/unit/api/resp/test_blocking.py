@@ -257,7 +257,7 @@ def test_elements_that_are_put_back_together_keep_their_order(
     producer.call(push, KEY, *jobs)
     before = content(producer, pop)
     for worker in workers:
-        # Each is gone by the time that its reply is to be written.
+        # Each client has disconnected by the time that its reply would be written.
         monkeypatch.setattr(worker.connection, "flush_soon", lambda: None)
         worker.send((pop, KEY, 0))
         worker.replies(50)
@@ -349,7 +349,7 @@ def test_keys_that_are_filled_together_are_popped_in_the_commands_order(node: in
     workers, producer = [clients.client(node) for _ in range(4)], clients.client()
     for worker in workers:
         assert worker.together(("BLPOP", "c", "b", "a", 0)) == []
-    # The lowest key is the transaction's primary, so it wakes its line first.
+    # The lowest key is the transaction's primary, so its waiters wake first.
     producer.together(("MULTI",), ("RPUSH", "c", 1, 2), ("RPUSH", "b", 3), ("RPUSH", "a", 4), ("EXEC",))
     assert [worker.replies() for worker in workers] == [[[b"c", b"1"]], [[b"c", b"2"]], [[b"b", b"3"]], [[b"a", b"4"]]]
 

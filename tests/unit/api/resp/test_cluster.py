@@ -1,4 +1,4 @@
-"""The ring posing as a Redis Cluster, and what servers tell about themselves."""
+"""The ring as Redis Cluster clients see it, and the commands that describe the server."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ def test_command_supports_its_subcommands() -> None:
 
 
 def test_command_lists_refused_commands_with_the_reason() -> None:
-    """Cluster clients send no others, and people ask for help before they try."""
+    """Cluster clients send only listed commands, and users read the list before they try one."""
     session = Session()
     table = table_of(session)
     assert {name.upper() for name in table} >= set(REASONS)

@@ -18,7 +18,7 @@ from tests.unit.small_cluster import SmallCluster
 
 SERIALISED = BucketProperties(conflicts="none", strict=True)
 CLIENTS_EACH = 40
-"""Together more than a command may try."""
+"""Together, these are more attempts than one command may make."""
 
 
 def replies_of(cluster: SmallCluster, commands: Sequence[Sequence[bytes | str | int]]) -> list[Any]:
@@ -68,7 +68,7 @@ def test_each_read_modify_write_command_sees_the_result_of_the_previous_one() ->
     ("add", "take", "size"), [("SADD", "SPOP", 2), ("ZADD", "ZPOPMIN", 4)], ids=["set", "sorted set"]
 )
 def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size: int) -> None:
-    """`size`: of a reply with two members."""
+    """`size` is the length of a reply with two members."""
     cluster = SmallCluster(defaults=SERIALISED)
     clients = CLIENTS_EACH * len(cluster.nodes)
     members = [b"%d" % number for number in range(100, 98 + 2 * clients)]
@@ -240,7 +240,7 @@ def test_a_command_gives_up_if_others_change_the_key_each_time(monkeypatch: pyte
 
     monkeypatch.setattr(store, "put", after_another)
     assert session.raw("APPEND", "k", "x") == b""
-    for _ in range(100):  # It pauses between its attempts.
+    for _ in range(100):  # The command pauses between its attempts.
         session.pass_time(100)
     (reply,) = session.replies()
     assert str(reply).startswith("OVERLOADED")

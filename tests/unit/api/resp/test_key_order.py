@@ -1,4 +1,4 @@
-"""Commands of one connection on the same key: which of them wait, for how long, and what becomes of them."""
+"""Commands of one connection on the same key: which of them wait, for how long, and their results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that say when they were sent: what waited longer than its TIMEOUT is not begun."""
+"""A command that states its send time is not started if it has waited longer than its TIMEOUT."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists, whose replies tests/oracle compares with Redis: here is what takes several clients."""
+"""Lists with several clients. tests/oracle compares the replies of single commands with Redis."""
 
 from __future__ import annotations
 

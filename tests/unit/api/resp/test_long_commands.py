@@ -133,7 +133,7 @@ def test_a_command_on_many_entries_works_in_steps(
     for module in (stored, groups, group_commands):
         monkeypatch.setattr(module, "VISITS_PER_STEP", 8)
     clients = Clients(4)
-    client = clients.client(clients.cluster.preference_list(b"s")[1][0])  # It has to fetch the pages.
+    client = clients.client(clients.cluster.preference_list(b"s")[1][0])  # The node has to fetch the pages.
     client.together(("MULTI",), *[("XADD", "b:s", one, "a", "b") for one in IDS], ("EXEC",))
     for group in ("g", "new"):
         client.call("XGROUP", "CREATE", "b:s", group, 0)
@@ -174,7 +174,7 @@ def test_a_trim_that_keeps_few_elements_keeps_the_ttl(lifetime: tuple[object, ..
 
 
 def test_a_pattern_that_almost_matches_everywhere_does_not_stall_the_node() -> None:
-    """Byte by byte in Python, this takes minutes."""
+    """A byte-by-byte match in Python would take minutes."""
     glob = compile_glob(b"*" + b"a" * 2_000 + b"b*")
     assert not any(matches(glob, b"a" * 4_000) for _ in range(100))
     assert matches(glob, b"a" * 4_000 + b"bc")

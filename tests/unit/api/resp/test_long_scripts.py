@@ -32,7 +32,7 @@ COUNT = "for _ = 1, 300 do redis.call('INCR', KEYS[1]) end "
 
 @pytest.fixture(autouse=True)
 def slow_processor(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each look at the clock takes 0.2 ms, however busy the machine is."""
+    """Each read of the clock advances it by 0.2 ms, however busy the machine is."""
     looks = count()
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(looks) * 0.000_2)
     monkeypatch.setattr(sandbox, "perf_counter", count().__next__)  # Otherwise Lua would rarely ask for the time.

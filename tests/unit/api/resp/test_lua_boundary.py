@@ -1,4 +1,5 @@
-"""No script ends the process, or holds the node or its memory for long. Most of these would crash the test run."""
+"""No script ends the process, or holds the node or its memory for long. Without the safeguards, most of these tests
+would crash the test run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sorted sets and HyperLogLogs that clients change on both sides of a partition, and what they are after it."""
+"""Sorted sets and HyperLogLogs merge the changes that clients make on both sides of a partition."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Clients:
         self._clients = {node: ClusterClient(self.cluster, server_of(self.cluster, node)) for node in (LEFT, RIGHT)}
 
     def call(self, node: int, *arguments: bytes | str | float) -> Any:
-        """Send a command to this node; its reply."""
+        """Send a command to this node, and return its reply."""
         return self._clients[node].call(*arguments)
 
     def part(self) -> None:

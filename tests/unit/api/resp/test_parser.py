@@ -1,4 +1,4 @@
-"""The request parser: what it accepts, what it refuses, and what it never takes memory for."""
+"""The request parser accepts valid requests, refuses malformed ones, and allocates nothing for declared lengths."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Long pipelines: a node takes them however slow it is, and has only so many of their requests in flight.
+"""Long pipelines: a node accepts them however slow it is, and limits their requests in flight.
 
-A program that sent thousands of commands at a time to an idle cluster was answered OVERLOADED: the node had more than a
-thousand of them in flight, which took it longer than it wants any request to take.
+Otherwise one pipeline of thousands of commands would make an idle node reply OVERLOADED.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Plain keys, as a client of Redis knows them."""
+"""The Redis commands on plain string keys."""
 
 from __future__ import annotations
 

@@ -256,7 +256,7 @@ def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
 
 
 def held_in_memory() -> tuple[RedisCluster, Session, Callable[[], None]]:
-    """A put-back whose record reaches no replica until the last result is called."""
+    """A put-back whose record reaches no replica until the returned function is called."""
     cluster, node = without_a_replica()
     cluster.call(node, on_key("SADD @ job; wait 500; PING"))
     client, transmit = leave_during(cluster, node, "SPOP @"), cluster.transmit

@@ -19,14 +19,14 @@ def beside(session: Session) -> Session:
 
 
 def subscribed(session: Session, *arguments: str) -> list[Any]:
-    """Send a command with several replies."""
+    """Send a command that has several replies."""
     session.transport.written.clear()
     session.receive(command(*arguments))
     return session.replies()
 
 
 def published(session: Session, *arguments: str | bytes) -> int:
-    """Publish, and let all clients get it."""
+    """Publish a message, and let all clients receive it."""
     received: int = session.call(*arguments)
     return received
 

@@ -1,4 +1,4 @@
-"""Rights on the Redis protocol: what each command needs, and what a user without it gets to know."""
+"""Rights in the Redis protocol: the right that each command needs, and what a refusal reveals."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_listings_keep_to_the_buckets_of_a_user() -> None:
 
 
 def test_a_scan_cursor_is_good_for_its_user_only() -> None:
-    """It stands between two keys, whose names others could find out by adding keys of their own."""
+    """A cursor lies between two keys, whose names another user could find out by adding keys."""
     hr = session_of()
     hr.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     shop = Session(server=hr.server)
@@ -269,7 +269,7 @@ def test_operators_actions_are_logged_with_their_result(caplog: pytest.LogCaptur
     "name", [b":1:alice", b"carts\0:alice", b"carts" + b"x" * 60 + b":alice", b"default:carts:alice", b""]
 )
 def test_a_name_without_a_valid_bucket_needs_rights_to_the_default_one(name: bytes) -> None:
-    """Also if the part before its colon is covered by a user's patterns, and was asked for before."""
+    """This also holds if a user's patterns cover the part before the colon, and that part was checked before."""
     session = session_of()
     assert isinstance(session.call("KV.KEYS", name.partition(b":")[0]), hiredis.ReplyError)
     for _ in range(2):

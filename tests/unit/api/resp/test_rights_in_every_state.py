@@ -155,7 +155,7 @@ MOVING = {
     **dict.fromkeys(("LMOVE FROM TO LEFT LEFT", "RPOPLPUSH FROM TO"), "RPUSH FROM a"),
     "SMOVE FROM TO a": "SADD FROM a",
 }
-"""A command → the command that fills its source."""
+"""Maps a command to the command that fills its source key."""
 
 
 @pytest.mark.parametrize("text", [*COPYING, *MOVING])

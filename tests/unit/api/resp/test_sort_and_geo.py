@@ -1,4 +1,4 @@
-"""What the comparison with Redis cannot show of SORT, LCS and geospatial searches."""
+"""Aspects of SORT, LCS and geospatial searches that the comparison with Redis cannot cover."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ OPERATORS = {
     ("KV.USER", "DELETE", "shop"),
     ("KV.USERS",),
 }
-"""What an application may not do."""
+"""Commands that an application user may not run."""
 WELL_FORMED = {
     "xread": "STREAMS {} 0",
     "xreadgroup": "GROUP g c STREAMS {} >",

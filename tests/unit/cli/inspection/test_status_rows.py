@@ -1,4 +1,4 @@
-"""A host with several workers as one line of `quorate status`, and a node by itself as ever."""
+"""`quorate status` shows a host with several workers on one line, and a single node unchanged."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts
 def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing was sent to it, so another member is told to begin."""
+    """No request reached the dead node, so the command starts the plan through another member."""
     cluster.after_commit = [under_way(2, "p1"), steady(4)]
     gone = cluster.nodes[0]
     gone.last_words = b"KV.PLAN"

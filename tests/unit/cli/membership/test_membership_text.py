@@ -1,4 +1,4 @@
-"""How a change of membership is put into words and figures."""
+"""The text and figures that describe a membership change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `quorate doctor` prints for people."""
+"""The human-readable output of `quorate doctor`."""
 
 from __future__ import annotations
 

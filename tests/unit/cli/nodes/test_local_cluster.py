@@ -1,4 +1,4 @@
-"""The plan of a cluster on one machine: made once, then kept."""
+"""The plan of a local cluster is created once, and then reused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`quorate repair`: every node in turn, what it came to, and what the exit code says of it."""
+"""`quorate repair` runs on every node in turn, and reports the result in its output and exit code."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def document_of(state: str, complete: bool = True, **more: Any) -> dict[str, Any
 
 @pytest.fixture
 def node() -> Iterator[Callable[..., ScriptedNode]]:
-    """Makes a node whose passes end with the given document, the second time that it is asked about them; the ring
-    names it, and whoever else is given."""
+    """Returns a function that creates a scripted node. Its passes end with the given document at the second poll. Its
+    ring lists the node itself, and any other given members."""
     made: list[ScriptedNode] = []
 
     def make(end: dict[str, Any], *others: str) -> ScriptedNode:

@@ -1,4 +1,4 @@
-"""JSON in steps gives what `json` gives."""
+"""Parsing JSON in steps gives the same result as `json`."""
 
 from __future__ import annotations
 

@@ -324,11 +324,11 @@ def test_equal_tables_still_announce_a_newer_ring() -> None:
     assert heard.ring_newer and heard.answer is None
 
 
-# --- what comes from outside ---
+# --- invalid input ---
 
 
 def test_an_older_version_relays_fields_that_it_does_not_know() -> None:
-    """Rolling upgrade: a state with fields of a newer wire version keeps them, and its hash, on its way."""
+    """In a rolling upgrade, a relayed state keeps the fields of a newer wire version, and its hash."""
     everyone = members(1, 2, 3)
     relay, end = node(1, everyone), node(2, everyone)
     array = msgspec.msgpack.decode(encode_state(said(3, 5)))

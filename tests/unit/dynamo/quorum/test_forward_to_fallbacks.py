@@ -1,6 +1,6 @@
 """A node that is not a replica stores a write itself if the replicas are connected but silent, and if that is safe.
 
-So it is in the first second of a partition: packets are lost without a word, and nobody has noticed yet.
+This happens in the first second of a partition, when packets are dropped and no node has detected that yet.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done
     cluster.muted = set(write_replicas)
 
     def later() -> None:
-        # What is left is one node, and W=2 cannot be met any more.
+        # Only one node is left, so W=2 cannot be met.
         cluster.kill(other)
         for home in write_replicas[1:]:
             cluster.cut(node, home)

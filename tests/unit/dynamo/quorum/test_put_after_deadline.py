@@ -1,7 +1,7 @@
-"""A node so busy that a put's deadline comes before its commit: the record still spreads, and as it is.
+"""If a busy node commits a put after its deadline, it still replicates the whole record.
 
-Found with real processes at three times their capacity: the operation had let its record go at the deadline, the commit
-came after it, and what left for the replicas was an empty record. One that vouched for its base took it unread.
+If the operation released its record at the deadline, the replicas would get an empty one, and the fast path would store
+it unchecked.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A put that is begun again under a newer ring while its own commit is under way."""
+"""A put that restarts under a newer ring while its own commit is in progress."""
 
 from __future__ import annotations
 

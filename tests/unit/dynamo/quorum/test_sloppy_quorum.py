@@ -1,4 +1,4 @@
-"""Sloppy quorums on whole nodes: a put succeeds as long as one node is reachable, and nothing of it is lost (§4.6)."""
+"""Sloppy quorums on whole nodes: a put succeeds as long as one node is reachable, and is never lost (§4.6)."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_w
     _, other = node.storage.hints.held(write_replicas, next_key(cluster, coordinator), write_replicas[1])
     assert other == 0, "the hint for this home may be older"
     cluster.cut_links -= {(coordinator, write_replicas[0]), (write_replicas[0], coordinator)}
-    del node.peers.disconnected[write_replicas[0]]  # Usable again, and the hint still here.
+    del node.peers.disconnected[write_replicas[0]]  # The replica is usable again, and the hint is not delivered yet.
     cluster.nodes[write_replicas[0]].read_only_mode.enter(Cause.DISK_FAILED, "a test")
     second = cluster.nodes[coordinator].coordinator
     bucket = node.view.bucket(b"b")

@@ -1,4 +1,4 @@
-"""A damaged record that no replica has any more: its bytes go once that is certain, and not before."""
+"""A damaged record is removed only once it is certain that no replica has an intact copy."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ KEY = b"k"
 
 
 def damaged_at_3(holders: tuple[int, ...]) -> SmallCluster:
-    """Node 3 has a damaged copy, and has noticed; `holders` have a whole one."""
+    """Node 3 has detected that its copy is damaged. `holders` have an intact one."""
     cluster = SmallCluster()
     for number in (*holders, 3):
         plant(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
     damage(cluster, 3, KEY)
     notice(cluster)
-    cluster.world.run(2_000)  # The tree is made anew.
+    cluster.world.run(2_000)  # The tree is rebuilt.
     return cluster
 
 

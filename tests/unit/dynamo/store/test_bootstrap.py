@@ -1,4 +1,4 @@
-"""Partitions that are being filled: nothing that a node has lost counts as an answer, and everything comes back."""
+"""While a node bootstraps, its missing keys never count as answers, and all its data comes back."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: i
     cluster.cut(second, third)
     assert isinstance(cluster.put(first, key, b"v", w=2), PutResult)
     cluster.world.run(50)
-    cluster.wipe(first)  # And with it the hint for the third.
+    cluster.wipe(first)  # The hint for the third replica is lost too.
     assert not cluster.nodes[second].storage.hints.by_replica
 
 
@@ -52,7 +52,7 @@ def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadRe
     return reply
 
 
-# --- who has to be filled ---
+# --- which nodes must bootstrap ---
 
 
 def test_a_new_cluster_needs_no_bootstrap() -> None:
@@ -67,7 +67,7 @@ def test_a_new_cluster_reports_no_key_as_absent_until_all_nodes_have_started() -
     cluster = SmallCluster(anti_entropy=True)
     for number in cluster.nodes:
         cluster.wipe(number)
-    cluster.nodes.clear()  # Nobody has served yet.
+    cluster.nodes.clear()  # No node has served a request yet.
     cluster.join(1)
     cluster.join(2)
     cluster.world.run(60_000)
@@ -110,7 +110,7 @@ def test_a_peer_that_holds_hints_does_not_count_as_empty() -> None:
     assert cluster.values(write_replicas[0], b"k", r=3) == [b"v"]
 
 
-# --- what it answers meanwhile ---
+# --- answers during a bootstrap ---
 
 
 def test_a_bootstrapping_node_answers_not_ready_to_peers() -> None:
@@ -166,7 +166,7 @@ def test_a_quorum_read_is_correct_at_every_moment_of_a_bootstrap(late: str, late
     wiped, second, third = cluster.preference_list(b"k")[0]
     acknowledged_by_two(cluster, wiped, second, third)
     cluster.cut_links.clear()
-    cluster.cut(second, third)  # Else the third gets it from the second, and all is well.
+    cluster.cut(second, third)  # Otherwise the third replica gets the write from the second, which hides the problem.
     if late != "neither":
         cluster.cut(wiped, second if late == "second" else third)
     cluster.join(wiped)
@@ -283,7 +283,7 @@ def test_a_bootstrapping_node_receives_hints() -> None:
     cluster.cut(write_replicas[1], write_replicas[0])
     cluster.cut(write_replicas[1], write_replicas[2])
     cluster.join(write_replicas[1])
-    cluster.world.run(8_000)  # A majority tells it, the patience for the rest having run out.
+    cluster.world.run(8_000)  # A majority answers, and the wait for the others times out.
     assert not filled(cluster, write_replicas[1]) and cluster.hints() == {}
     assert cluster.bodies(b"k")[write_replicas[1] - 1] is not None
     cluster.heal()
@@ -298,7 +298,7 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
         read = cluster.get(wiped, key)
         assert isinstance(read, GetResult)
         cluster.put(wiped, key, b"second", context=read.context)
-    cluster.world.run(2_000)  # A store's epochs begin with the second of its birth.
+    cluster.world.run(2_000)  # A store's epochs start at the second of its creation.
     before = {actor for body in held(cluster, 1).values() for actor in decode_record(body).clock}
     assert any(actor >> 48 == wiped for actor in before)
     come_back_empty(cluster, wiped)
@@ -325,7 +325,7 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
     assert not minted & before
 
 
-# --- how it ends ---
+# --- the end of a bootstrap ---
 
 
 def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> None:

@@ -1,4 +1,4 @@
-"""Filling where buckets differ in how many replicas their keys have."""
+"""Bootstraps in clusters whose buckets have different replica counts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_bootstrap_does_not_hold_back_a_key_with_one_replica() -> None:
     set_bucket(cluster, b"one", n="1", r="1", w="1")
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v", bucket=b"one"), PutResult)
-        assert isinstance(cluster.put(1, key, b"v"), PutResult)  # So that it takes a while to be filled.
+        assert isinstance(cluster.put(1, key, b"v"), PutResult)  # Enough data to make the bootstrap take a while.
     come_back_empty(cluster, 2)
     cluster.world.run(10)
     assert not filled(cluster, 2)

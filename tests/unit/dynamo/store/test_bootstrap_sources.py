@@ -1,4 +1,4 @@
-"""Filling that cannot come to its end, or must not yet: which replicas a copy has to be compared with."""
+"""The replicas that a bootstrapping node must compare with before it is complete."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def after_a_power_cut(durability: str = "os") -> SmallCluster:
 
 def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() -> None:
     cluster = after_a_power_cut()
-    cluster.cut(1, 2)  # The one that has it connects last.
+    cluster.cut(1, 2)  # The replica with the write connects last.
     cluster.cut(2, 3)
     cluster.join(1)
     for _ in range(100):

@@ -109,7 +109,7 @@ def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() ->
     assert bench.counted["hints_refused"] == 1
     with pytest.raises(Overloaded):
         bench.keep(3, body=record(8))
-    bench.keep(3)  # The same again grows nothing.
+    bench.keep(3)  # Storing the same hint again adds nothing.
     assert (bench.store.size_bytes, bench.stored_bytes()) == (2 * size, 2 * size)
     bench.restart()
     with pytest.raises(Overloaded):
@@ -122,7 +122,7 @@ def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
     bench = Bench()
     bench.keep(3)
     ((stored_key, stored),) = bench.store.page(3, b"", 10)
-    bench.store.keep(3, KEY, record(8), 0, 0)  # In this turn: not in the engine yet.
+    bench.store.keep(3, KEY, record(8), 0, 0)  # The hint was written in this turn, and is not in the engine yet.
     assert not bench.store.remove_if_unchanged(stored_key, stored)
     bench.world.run(1)
     assert not bench.store.remove_if_unchanged(stored_key, stored)
@@ -163,7 +163,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
 
 
 def test_hints_for_different_replicas_are_merged_and_use_the_actor_of_one_of_them() -> None:
-    """Two hints of one key at one node: each has an actor of its own, and only the later one vouches for both."""
+    """One node has two hints for one key. Each has its own actor, and only the later one covers both."""
     bench = Bench()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)
     assert bench.store.held([3, 4], KEY) == (None, 0)

@@ -1,4 +1,4 @@
-"""The hash trees of a node, scene by scene; `tests/property/test_trees.py` mixes all of it at random."""
+"""The hash trees of a node, in scripted scenarios. `tests/property/test_trees.py` combines them at random."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.tree_twin import differing, digests_in
 
 PARTITIONS = 4
 KEYS = [b"\x00\x01\x01b%d" % number for number in range(6)]
-"""All in partition 1, in order."""
+"""Keys of partition 1, in order."""
 
 
 def ignore(argument: Any, durable: bool) -> None:
@@ -34,7 +34,7 @@ def body(value: bytes) -> bytes:
 
 
 class Bench:
-    """One node whose walk takes one record at a step, and forgets what it has read."""
+    """One node whose scan reads one record in each step, and caches nothing."""
 
     def __init__(self) -> None:
         self.cluster = SmallCluster(1, PARTITIONS, NodeOptions(record_cache_bytes=0))
@@ -49,7 +49,7 @@ class Bench:
         return self.node.trees
 
     def write(self, key: bytes, value: bytes) -> None:
-        """Queue a record; whatever is there before is replaced, without being merged."""
+        """Queue a record that replaces any existing one, without a merge."""
         records = self.node.storage.records
         records.write(key, body(value), 0, False, ignore, None, records.previous(key)[2])
 
@@ -59,7 +59,7 @@ class Bench:
         self.settle()
 
     def settle(self) -> None:
-        """Until everything is written and walked through."""
+        """Run until all writes are stored and the scan has finished."""
         self.run(100)
         assert self.trees.report()["ready"] == PARTITIONS
 
@@ -212,7 +212,7 @@ def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Ben
     assert "Input/output error" in bench.node.read_only_mode.reason
 
 
-# The walk, and what happens meanwhile.
+# Writes during the scan.
 
 
 @pytest.mark.sources

@@ -1,4 +1,4 @@
-"""Actors and epochs: never the same one twice, over restarts, crashes and wiped disks."""
+"""No actor or epoch is issued twice, across restarts, crashes and wiped disks."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Epochs stay ahead of every crash: reserved durably before they are minted, never minted twice over all
-incarnations."""
+"""Epochs are reserved durably before they are issued, so no incarnation issues one twice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The hybrid logical clock under any skew and any jump."""
+"""The hybrid logical clock stays monotonic and causal under any skew and any jump."""
 
 from __future__ import annotations
 

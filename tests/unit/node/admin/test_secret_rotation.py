@@ -94,7 +94,7 @@ def test_a_secret_rotation_changes_nothing_without_a_majority() -> None:
 
 
 def test_a_node_that_has_left_gets_no_new_secrets() -> None:
-    """It may stay connected for a while, to hand over what it has, and asks for newer rings then."""
+    """A node that has left may stay connected for a while to hand over its data, and then asks for newer rings."""
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "it has left")

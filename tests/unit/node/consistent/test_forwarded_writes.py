@@ -46,7 +46,7 @@ class Scene:
         cluster.world.run(1_100)
 
     def replay_first_attempt(self) -> None:
-        """The proposer wakes up, and finds the request in its socket."""
+        """The proposer resumes, and finds the request in its socket buffer."""
         cluster = self.cluster
         first = next(message for _, _, message in cluster.sent if isinstance(message, ForwardPut))
         cluster.muted.clear()

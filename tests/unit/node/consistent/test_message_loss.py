@@ -1,4 +1,4 @@
-"""Buckets without conflicts where messages are lost one by one: rare interleavings of proposers, turned by hand."""
+"""Rare interleavings of proposers in `conflicts=none` buckets, scripted by dropping single messages."""
 
 from __future__ import annotations
 

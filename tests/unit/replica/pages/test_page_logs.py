@@ -99,7 +99,7 @@ def test_trees_stay_whole_under_logged_and_direct_writes_crashes_and_collections
     for _ in range(40):
         for _ in range(rng.choice([1, 12])):
             count = 70 if not model or rng.random() < 0.05 else 1  # Too many pages for an entry.
-            scores = {f"{rng.randrange(80):0200}": rng.randrange(3) for _ in range(count)}  # Pages come back.
+            scores = {f"{rng.randrange(80):0200}": rng.randrange(3) for _ in range(count)}  # Earlier pages recur.
             words = [word for member, score in scores.items() for word in (score, member)]
             assert client(cluster, first).call("ZADD", "b:k", *words) == len(scores.keys() - model.keys())
             model |= scores

@@ -1,4 +1,4 @@
-"""Stamps of collections, by example."""
+"""Examples of the timestamps that record tombstone collections."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
 def test_a_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(at(10), founder, other)
-    founder = CollectionStamps({})  # Set back to when it was alone.
+    founder = CollectionStamps({})  # The founder is restored to when it was alone.
     collect(make_stamp(1, 20), founder)
     assert other.merge_peer_stamps(founder.stamps, 2) == []
     assert founder.merge_peer_stamps(other.stamps, 1) == [0] and founder.missed == {0: at(10)}

@@ -28,7 +28,7 @@ def metadata(nodes: int = 1, table: BucketTable | None = None) -> ClusterMetadat
 
 
 class Node:
-    """Writes parts of its store."""
+    """A node that writes backup parts of its store."""
 
     def __init__(self, path: Path, number: int = 1, nodes: int = 1) -> None:
         self.name = f"n{number}"

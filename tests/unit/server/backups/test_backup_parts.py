@@ -1,4 +1,4 @@
-"""One node's part of a backup on a real disk: what is shared, what is noticed, what is removed."""
+"""One node's part of a backup on a real disk: shared files, detected damage, and pruning."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster's secrets: what a ring says of them, who is sent them, and what a member makes of its configuration."""
+"""The cluster's secrets: how a ring stores them, which nodes receive them, and which ones a member uses."""
 
 from __future__ import annotations
 

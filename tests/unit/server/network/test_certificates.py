@@ -1,4 +1,4 @@
-"""The certificate that a node shows to clients: what is checked before it is used, and what stays if it is bad."""
+"""A node validates its certificate for clients before use, and keeps the old one if a new one is invalid."""
 
 from __future__ import annotations
 

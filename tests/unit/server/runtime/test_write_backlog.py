@@ -20,7 +20,7 @@ def test_writes_are_refused_before_the_backlog_makes_rocksdb_stall() -> None:
     for folder in quick_folder():
         with closing(RocksDbEngine(folder, lambda callback: None)) as engine:
             data = engine._families[Space.DATA]
-            data.set_options({"level0_file_num_compaction_trigger": "48"})  # Merges fall behind.
+            data.set_options({"level0_file_num_compaction_trigger": "48"})  # Compactions fall behind.
             for _ in range(48):
                 if engine.write_backlog() < READ_ONLY_AT:
                     engine.write([(Space.DATA, b"k", b"v")])

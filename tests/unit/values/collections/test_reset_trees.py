@@ -22,7 +22,7 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client, cluster_of, pages_of
 
 SHORT = 130
-"""Pages. The two trees of `SIZE` members have about 400."""
+"""A limit in pages. The two trees of `SIZE` members have about 400."""
 RESETS = ["DEL", "SET text", "KV.DEL OP one", "KV.DEL CTX", "RENAME b:new", "ZREMRANGEBYRANK 0 -1", "PEXPIRE 500"]
 
 

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.sources
 
 SIZE = 800
 SHORT = 130
-"""Pages. A tree of `SIZE` members has about 270."""
+"""A limit in pages. A tree of `SIZE` members has about 270."""
 
 
 @pytest.fixture

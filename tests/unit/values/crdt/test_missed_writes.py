@@ -1,4 +1,4 @@
-"""The replies of two coordinators that make the same change at once, and each hear of the other."""
+"""The replies of two coordinators that make the same change concurrently, and then learn of each other's."""
 
 from __future__ import annotations
 

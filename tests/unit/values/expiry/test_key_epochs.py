@@ -1,4 +1,4 @@
-"""The usual collections take a short way through `current_key_epoch`, which must give what the full rules give."""
+"""The fast path of `current_key_epoch` for usual collections gives the same result as the full rules."""
 
 from __future__ import annotations
 

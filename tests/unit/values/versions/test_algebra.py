@@ -1,4 +1,4 @@
-"""The record algebra by example: what each function promises its callers."""
+"""Examples of the record algebra, and the guarantees of each function."""
 
 from __future__ import annotations
 
@@ -96,7 +96,8 @@ def test_sync_returns_the_input_that_already_contains_the_other() -> None:
 
 
 def test_sync_fully_merges_records_with_equal_clocks_and_different_siblings() -> None:
-    """A last-write-wins replica dropped A's event, another one overwrote B's: what either dropped is gone."""
+    """One last-write-wins replica dropped A's event, and another overwrote B's. Both events are gone after the
+    merge."""
     both = put(put(None, EMPTY_CONTEXT, A, 10), EMPTY_CONTEXT, B, 11)
     pruned = resolve_last_write_wins(both)
     assert pruned.clock == both.clock

@@ -1,4 +1,4 @@
-"""Context tokens: what a node encodes it decodes; everything else is refused with advice."""
+"""Context tokens round-trip, and invalid tokens are refused with advice."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two versions of a large collection are merged by what differs, with the result of going through all elements."""
+"""Merging only the differences of two large collections gives the same result as a full merge."""
 
 from __future__ import annotations
 

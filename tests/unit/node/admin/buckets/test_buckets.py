@@ -81,7 +81,7 @@ def test_a_bucket_with_another_n_is_moved_as_well() -> None:
 
 
 def test_a_plan_that_was_shown_before_a_bucket_changed_is_made_again() -> None:
-    """It was made for another ring, and perhaps for other numbers of replicas."""
+    """The plan was made for another ring, and perhaps for other numbers of replicas."""
     cluster = MembershipCluster(4)
     change = MembershipChange("leave", "n4")
     plan = cluster.plan(1, change)["id"]

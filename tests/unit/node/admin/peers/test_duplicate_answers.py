@@ -1,4 +1,4 @@
-"""An answer that arrives again says nothing about how far away its sender is."""
+"""A duplicate answer does not change the measured distance of its sender."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
 
 
 def test_a_newcomers_ring_is_trusted_by_a_node_that_reaches_no_member() -> None:
-    """All members that it knows may have left while it was away."""
+    """All members that the node knows may have left while it was away."""
     cluster = Intruder()
     cluster.connect_intruder()
     cluster.kill(2)
@@ -81,7 +81,7 @@ def test_a_newcomers_ring_is_trusted_by_a_node_that_reaches_no_member() -> None:
 
 
 def test_a_peer_that_has_joined_and_left_in_the_meantime_is_answered() -> None:
-    """Otherwise it could not hand over what it holds, and would never end."""
+    """Otherwise the peer could not hand over its data, and would never exit."""
     cluster = MembershipCluster(5)
     cluster.in_haste = False
     cluster.kill(5)

@@ -1,4 +1,4 @@
-"""Leaving, replacing, another weight, aborting: what the ring, the data and the nodes are like afterwards."""
+"""The ring, the data and the nodes after a leave, a replacement, a weight change or an abort."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def test_a_plan_can_be_aborted_while_reads_use_the_old_replicas() -> None:
     assert ring.owners == cluster.ring.owners
     assert 4 not in cluster.nodes, "it did not even hear of it"
     cluster.check_all()
-    # It may try again, and is given another number then.
+    # The node may join again, and then gets another number.
     cluster.begin(2, MembershipChange("join", candidate.id))
     cluster.check_all()
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3, 5]

@@ -22,7 +22,7 @@ class SlowStarts(MembershipCluster):
     """A cluster whose joining nodes take a while to start serving."""
 
     starting = 0
-    """The newcomer that has been told that it is joined, and is opening its store."""
+    """The number of the newcomer that was accepted, and is opening its store."""
 
     def _enter(self, own: Member, ring: RingValue) -> None:
         self.own[own.number] = own
@@ -31,7 +31,7 @@ class SlowStarts(MembershipCluster):
 
 
 def invited(number: int = 2) -> SlowStarts:
-    """One node with data, and a plan that has just begun to let another one in."""
+    """One node with data, and a plan that has just begun to add a second."""
     cluster = SlowStarts(1)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)

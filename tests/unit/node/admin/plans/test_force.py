@@ -1,4 +1,4 @@
-"""A majority that is lost for good: an operator forces the ring, and the survivors go on."""
+"""After a majority is lost for good, an operator forces the ring, and the survivors continue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hints when members go: those for a member that left, and those that the leaver itself keeps."""
+"""Hints when a member leaves: those that are addressed to it, and those that it holds for others."""
 
 from __future__ import annotations
 

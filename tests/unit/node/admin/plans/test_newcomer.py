@@ -1,4 +1,4 @@
-"""A newcomer that dies while it is let in: writes go on, and so does the plan once it is back."""
+"""If a newcomer dies during its join, writes continue, and the plan continues once it is back."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None
 
 @pytest.mark.extended
 def test_a_newcomer_whose_disk_was_lost_is_filled_once_more() -> None:
-    """Its reports from before the loss must not be believed."""
+    """The newcomer's reports from before the loss of its disk must be ignored."""
     cluster = killed_in(Stage.READ_OLD, 5)
     cluster.wipe(4)
     cluster.world.run(3_000)

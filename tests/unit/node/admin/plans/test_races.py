@@ -131,7 +131,7 @@ def test_a_plan_survives_the_death_of_a_stages_proposer_after_each_message(messa
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.begin(2, MembershipChange("leave", "n5"))
-    kill_after(cluster, 1, messages)  # The first to drive the plan on.
+    kill_after(cluster, 1, messages)  # This node is the first to advance the plan.
     cluster.world.run(60_000)
     rings = {cluster.nodes[number].ring().version for number in cluster.running()}
     assert rings == {4}, "nobody waits for the one that died"

@@ -1,4 +1,4 @@
-"""A region comes and goes under a running cluster."""
+"""A region joins and leaves a running cluster."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
     for one in left:
         for other in stay:
             cluster.cut(one, other)
-    cluster.kill(left[0])  # With the hints that it keeps for the others.
+    cluster.kill(left[0])  # Its hints for the other regions are lost too.
     lost = ()
     cluster.world.run(LINGER_MAX_MS + 60_000)
     assert cluster.values(stay[0], b"late") == ([b"only there"] if staged else [])
@@ -236,7 +236,7 @@ def test_a_region_that_stops_storing_a_bucket_still_reads_the_writes_it_acknowle
             cluster.cut(one, other)
     for key in KEYS:
         assert isinstance(cluster.put(US[0], key, b"value"), PutResult)
-    cluster.kill(US[0])  # With the hints for eu.
+    cluster.kill(US[0])  # Its hints for eu are lost too.
     cluster.kill(EU[2])  # This keeps us from handing over the partitions that it gave up.
     cluster.heal(introduced=True)
     set_bucket(cluster, b"b", regions="eu")

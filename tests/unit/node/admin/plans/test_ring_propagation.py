@@ -103,7 +103,7 @@ def test_leftover_copies_of_one_plan_stay_during_the_next() -> None:
     before = {number: cluster.held(number) for number in cluster.nodes}
     lost.append(TreeRoots)  # No replica can bootstrap.
     cluster.begin(1, MembershipChange("weight", "n4", weight=2))
-    cluster.world.run(12_000)  # What was asked before is given up.
+    cluster.world.run(12_000)  # Earlier requests time out.
     lost[:] = [TreeRoots]
     assert cluster.stage(1) == Stage.READ_OLD
     for number in (1, 2, 3):

@@ -13,7 +13,7 @@ EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 
 
 def regions_of(cluster: SmallCluster, node: int = 1) -> dict[str, dict[str, Any]]:
-    """What the status of the cluster says of each."""
+    """Return the lag of each region, as the cluster's status reports it."""
     document = cluster.call(cluster.nodes[node].status).document
     return {found["region"]: found for found in document["regions"]}
 

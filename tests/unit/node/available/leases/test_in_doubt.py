@@ -285,7 +285,7 @@ def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
 
 
 def busy(cluster: RedisCluster) -> Callable[[], None]:
-    """Requests for the key wait at `first`, and become one write when the result is called."""
+    """Requests for the key wait at `first`, and become one write when the returned function is called."""
     let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
     send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
     cluster.world.run(10)
@@ -413,5 +413,5 @@ def test_each_increment_is_reset_once_through_random_faults(layout: Callable[...
 @pytest.mark.sources
 def test_the_random_faults_catch_a_missing_completion_record() -> None:
     with planted("a-take-in-doubt-ignores-receipts"), pytest.raises(AssertionError, match="Counter"):
-        for seed in range(40):  # It ends at the first that shows the bug.
+        for seed in range(40):  # The search ends at the first seed that shows the bug.
             assert_each_job_once(tagged_cluster(), seed)

@@ -16,7 +16,7 @@ from tests.unit.takes import left_in_doubt, taken_in
 
 
 def cut_off_with_prepare(cluster: RedisCluster) -> Session:
-    """`fallback` has the prepare of a GETDEL, and reaches nobody. The value is still in the key."""
+    """`fallback` has the prepare of a GETDEL, and reaches no other node. The value is still in the key."""
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Changes of typed values go through one node, as long as it can be used: so answers are unique, and rounds are few."""
+"""One node coordinates all changes of a typed value while it is usable, so replies are unique and rounds are few."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ways in which elements could be lost or doubled, each as it once happened or might: no acknowledged write may be."""
+"""Regression tests for ways in which acknowledged writes of elements could be lost or doubled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hashes, sets, sorted sets and counters on a small cluster: whoever coordinates, what was acknowledged counts."""
+"""Hashes, sets, sorted sets and counters on a small cluster: acknowledged writes count, whichever node coordinates."""
 
 from __future__ import annotations
 

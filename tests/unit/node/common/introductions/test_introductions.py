@@ -1,4 +1,4 @@
-"""Introductions: no node uses another before both know what the other says of its store."""
+"""A node uses a peer only after both have exchanged the state of their stores."""
 
 from __future__ import annotations
 

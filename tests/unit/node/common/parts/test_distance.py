@@ -35,7 +35,7 @@ from tests.unit.small_cluster import SmallCluster
 
 REGIONS = {1: "eu", 2: "eu", 3: "eu", 4: "us", 5: "us", 6: "ap", 7: "ap"}
 FAR_AWAY = {2: 0.3, 3: 0.5, 4: 80.0, 5: 81.0, 6: 82.0, 7: 300.0, 8: 301.0, 9: 302.0}
-"""Peer → how long its answers take."""
+"""Maps each peer to its response time."""
 
 
 def detector_at(latencies_ms: Mapping[int, float], answers: int = 100) -> FailureDetector:
@@ -121,7 +121,7 @@ def test_the_distance_of_a_peer_without_traffic_is_kept_and_probed() -> None:
     assert detector.farther == before
 
 
-# --- who is unwell in a cluster whose members are mostly far away ---
+# --- unhealthy peers in a cluster whose members are mostly far away ---
 
 
 @pytest.mark.parametrize("far", [{}, {4: 80.0, 5: 81.0, 6: 300.0, 7: 301.0}])
@@ -357,7 +357,7 @@ def test_a_read_asks_one_more_replica_when_that_may_be_faster(places: dict[int, 
     """The extra read is sent after the expected times of both replicas have passed, or when the first is overdue."""
     cluster, began_ms = late_read(places, late=2)
     first = reads_asked(cluster, 1)
-    if first != [2]:  # It was the turn of the other one, which is as near.
+    if first != [2]:  # The read went to the other replica, which is equally near.
         cluster, began_ms = late_read(places, late=first[0])
     while len(reads_asked(cluster, 1)) < 2:
         cluster.world.run(1)

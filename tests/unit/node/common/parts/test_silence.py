@@ -19,7 +19,7 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 """The longest time until a stopped peer under load is known to be silent."""
 
 
-# --- the judgement ---
+# --- detecting silence ---
 
 
 def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_that_slow() -> None:
@@ -63,7 +63,7 @@ def test_a_peer_that_responds_only_briefly_every_100_ms_stays_avoided() -> None:
     silence = Silence()
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
-        quiet_ms = float(now_ms % 100)  # The peer responds once every 100 ms, and always owes an answer.
+        quiet_ms = float(now_ms % 100)  # The peer responds once every 100 ms, and always has a request pending.
         silence.update({2: quiet_ms} if quiet_ms else {}, {}, 4, float(now_ms))
         trusted += 2 not in silence.peers
     assert trusted == 2, "until it is known for the first time"

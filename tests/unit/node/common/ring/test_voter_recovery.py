@@ -70,7 +70,7 @@ def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
         assert isinstance(result, Failure) and result.kind == "unavailable", result
     assert sum(result.message == EMPTY for result in calls) >= 5
     cluster.cut_links.clear()
-    cluster.muted = {1, 3}  # It hears requests, and no answers.
+    cluster.muted = {1, 3}  # The node receives requests, but no answers.
     cluster.sent.clear()
     key = stored_key(cluster, KEYS[0])
     body = next(value for (_, place), value in cluster.engines[1].data.items() if place == key)

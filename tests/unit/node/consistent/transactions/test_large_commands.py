@@ -130,7 +130,7 @@ def test_past_the_limit_mset_is_refused_and_the_others_keep_working(cluster: Tra
 
 
 def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
-    """The list gets the reply."""
+    """The returned list receives the reply."""
     replies: list[Any] = []
     cluster.nodes[node].transactions().reserve((b"b", key[2:].encode()), ticket, 10_000, False, replies.append)
     return replies

@@ -1,4 +1,4 @@
-"""Transactions whose coordinator dies or stalls, and what their intents meet afterwards."""
+"""Transactions whose coordinator dies or stalls, and how later requests resolve their intents."""
 
 from __future__ import annotations
 

@@ -458,7 +458,7 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) ->
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
-    cluster.nodes[3].coordinator.bootstrap.held_back[-1] = True  # Its walk comes last.
+    cluster.nodes[3].coordinator.bootstrap.held_back[-1] = True  # This node's conversion scan comes last.
     cluster.begin_change(1, conflicts)
     cluster.world.run(300)
     cluster.nodes[3].coordinator.bootstrap.held_back.clear()
@@ -482,7 +482,7 @@ def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expire
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
     for number in (2, 3):
-        cluster.nodes[number].coordinator.bootstrap.held_back[-1] = True  # Their walks come last.
+        cluster.nodes[number].coordinator.bootstrap.held_back[-1] = True  # These nodes' conversion scans come last.
     cluster.begin_change(1, "lww")
     cluster.world.run(300)
     for number in (2, 3):

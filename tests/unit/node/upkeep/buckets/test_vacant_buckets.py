@@ -1,4 +1,4 @@
-"""The ring forgets deleted buckets that stay empty, and loses or brings back no key by it."""
+"""The ring forgets deleted buckets that stay empty, without losing or reviving any key."""
 
 from __future__ import annotations
 

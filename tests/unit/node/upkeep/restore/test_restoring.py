@@ -1,4 +1,4 @@
-"""Records of a backup come into another cluster, and everything that is promised of a key still holds there."""
+"""Records of a backup are restored into another cluster, where all guarantees for a key still hold."""
 
 from __future__ import annotations
 

@@ -184,7 +184,7 @@ def test_the_recovery_restarts_after_a_crash_half_way() -> None:
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
 
 
-# --- nobody else can tell ---
+# --- no peer knows more ---
 
 
 def test_stores_that_are_all_restored_together_drop_nothing() -> None:
@@ -302,7 +302,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 11 + [[b"v"]] * 29
 
 
-# --- whom it meets ---
+# --- peers that the restored node connects to ---
 
 
 @pytest.mark.slow
@@ -375,7 +375,7 @@ def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_fil
     assert cluster.nodes[2].storage.stamps.stamps.keys() == cluster.nodes[1].storage.stamps.stamps.keys()
     delete_and_collect(cluster, DELETED[5:])
     cluster.kill(1)
-    set_back(cluster, disks, 3)  # Only the node with the new disk is there to tell it.
+    set_back(cluster, disks, 3)  # Only the node with the new disk can inform it.
     cluster.world.run(20_000)
     cluster.come_back(1)
     cluster.world.run(20_000)

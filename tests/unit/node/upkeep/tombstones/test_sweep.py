@@ -1,4 +1,4 @@
-"""The sweep on whole nodes: what it checks, what it hands over, and that nothing it meets ends it."""
+"""The sweep on whole nodes checks records, hands over leftover copies, and survives any damage."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_in
     assert node.ports.counters["records_damaged"] == 1
     assert node.scrub.schedule.progress.records_of_last_pass == 10
     assert cluster.values(2, b"k7") == [b"v"], "the others have it"
-    cluster.world.run(5_000)  # The tree of its partition is made anew, without it.
+    cluster.world.run(5_000)  # The tree of the record's partition is rebuilt without it.
     exchange(cluster, 2, 1)
     assert cluster.bodies(b"k7")[1] == cluster.bodies(b"k7")[0], "one exchange repaired it"
     found = node.ports.counters["records_damaged"]
@@ -143,7 +143,7 @@ def test_the_sweep_leaves_the_cache_alone() -> None:
     assert not cache._young and not cache._old
 
 
-# --- nodes that are replicas no more ---
+# --- nodes that are no longer replicas ---
 
 
 def lowered(cluster: SmallCluster, n: int) -> None:
@@ -310,7 +310,7 @@ def test_a_damaged_record_of_a_partition_that_the_node_no_longer_owns_is_removed
     data, place = cluster.engines[write_replicas[2]].data, place_of(cluster, write_replicas[2], b"k")
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
     sweep(cluster, write_replicas[2])
-    cluster.world.run(5_000)  # The tree of its partition is made anew, without it.
+    cluster.world.run(5_000)  # The tree of the record's partition is rebuilt without it.
     assert place in data, "as long as it is kept, an exchange may mend it"
     lowered(cluster, 2)
     sweep(cluster, write_replicas[2])

@@ -232,7 +232,7 @@ def test_a_replica_that_missed_the_removal_is_told_again_and_repeats_are_harmles
 
     def losing(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, CollectReply) and any(isinstance(m, Collect) for _, _, m in cluster.sent) and not lost:
-            lost.append(sender)  # It is done there, and the first node does not hear of it.
+            lost.append(sender)  # The removal succeeds there, but the first node gets no reply.
         else:
             transmit(sender, target, message)
 
