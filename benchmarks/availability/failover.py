@@ -2,10 +2,10 @@
 
     python -m benchmarks.availability.failover [--kills 10] [--keys 10]
 
-Five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, each
-again as soon as its last write was acknowledged. Then that node is killed. The outage of a key is the longest time
-between two of its acknowledged writes, from the kill until `AFTER_S` later. The node is started again, and the next one
-is killed.
+Five nodes and a bucket with `conflicts=none`. One Python client writes keys that have the same leader, each again as
+soon as its last write was acknowledged. Then that node is killed. The outage of a key is the longest time between two
+of its acknowledged writes, from the kill until two seconds later. The node is started again, and the next one is
+killed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import statistics
-import sys
 import tempfile
 import time
 from contextlib import suppress
@@ -21,7 +20,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import quorate.aio
-from benchmarks.shared.local_nodes import Nodes, running
+from benchmarks.shared.local_nodes import Nodes, running, say
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
@@ -36,8 +35,8 @@ REPLICAS = 3
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kills", type=int, default=10)
-    parser.add_argument("--keys", type=int, default=10, help="written at the same time")
+    parser.add_argument("--kills", type=int, default=10, help="how many leaders to kill")
+    parser.add_argument("--keys", type=int, default=10, help="keys that are written at the same time")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-failover-") as folder, running(Path(folder) / "data") as nodes:
         outages_s = asyncio.run(measure(nodes, options.kills, options.keys))
@@ -104,11 +103,6 @@ def keys_of(nodes: Nodes, number: int, count: int) -> list[str]:
         if in_leader_order(tuple(voters))[0] == number:
             found.append(f"key{tried}")
     return found
-
-
-def say(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
 
 
 if __name__ == "__main__":

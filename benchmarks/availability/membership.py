@@ -4,13 +4,15 @@ Real nodes with n=3 and r=w=2 serve half puts and half gets at a fixed rate (`qu
 
     python -m benchmarks.availability.membership [--rate OPS] [--keys 20000] [--healthy 10]
 
-Under that load 3 nodes become 5 (two joins given at once through two nodes), then 4 (one leaves), one is replaced, one
-moves to another address, and every node is restarted in turn. Printed for each step: how long it took, failed requests,
-and the p99 of the seconds meanwhile beside that of the healthy ones. In the end: lost acknowledged puts, stale reads,
-hints left, keys whose replicas differ, and how evenly the nodes own the ring.
+Under that load 3 nodes become 5 (two joins requested together through two nodes), then 4 (one leaves), one is replaced,
+one moves to another address, and every node is restarted in turn. Printed for each step: how long it took, failed
+requests, and the p99 of the seconds during the step beside that of the healthy ones. In the end: lost acknowledged
+puts, stale reads, hints left, keys whose replicas differ, and how evenly the nodes own the ring.
 
 Without --rate, saturation is measured first (closed loop, 64 requests in flight), and half of it is offered. The load
 generator and all nodes share the machine: ratios carry over to another machine, absolute figures do not.
+
+It checks the claim of docs/operate/scale.md that clients keep working during each change.
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ import argparse
 import json
 import statistics
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -29,7 +30,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.shared.local_nodes import QUORATE, Load, cpu_s, free_base_port
+from benchmarks.shared.local_nodes import QUORATE, Load, check_target, cpu_s, free_base_port, say
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import plan_cluster
@@ -43,8 +44,8 @@ CALM_S = 4.0
 """The pause between two steps, so that no second of the report covers both."""
 
 
-class Fleet:
-    """Processes by the names of their nodes: founding members, and those that join."""
+class ChangingCluster:
+    """The processes of a cluster whose members change, by node name."""
 
     def __init__(self, path: Path) -> None:
         self.plan = plan_cluster(path, 3, free_base_port(), "rocksdb")
@@ -140,60 +141,60 @@ class Steps:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rate", type=int, default=0)
-    parser.add_argument("--keys", type=int, default=20_000)
-    parser.add_argument("--healthy", type=float, default=10)
+    parser.add_argument("--rate", type=int, default=0, help="operations a second; default: half of the peak")
+    parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
+    parser.add_argument("--healthy", type=float, default=10, help="seconds of load before the first step")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-membership-") as folder:
-        fleet = Fleet(Path(folder) / "data")
+        cluster = ChangingCluster(Path(folder) / "data")
         try:
-            change(fleet, options.rate, options.keys, options.healthy)
+            change(cluster, options.rate, options.keys, options.healthy)
         finally:
-            fleet.close()
+            cluster.close()
 
 
-def change(fleet: Fleet, rate: int, keys: int, healthy_s: float) -> None:
+def change(cluster: ChangingCluster, rate: int, keys: int, healthy_s: float) -> None:
     for name in ("n1", "n2", "n3"):
-        fleet.start(name)
-    fleet.wait_connected(("n1", "n2", "n3"))
+        cluster.start(name)
+    cluster.wait_connected(("n1", "n2", "n3"))
     common = ["--workload", "mixed", "--keys", str(keys), "--value-bytes", str(VALUE_BYTES), "--windows", "1"]
     if not rate:
-        report, _ = Load(fleet.clients["n1"], *common, "--seconds", "8", "--bucket", "warm").finish()
+        report, _ = Load(cluster.clients["n1"], *common, "--seconds", "8", "--bucket", "warm").finish()
         rate = round(report["ops_per_s"] / 2)
         say(f"saturation {report['ops_per_s']} ops/s")
     say(f"offered: {rate} ops/s, {keys} keys of {VALUE_BYTES} bytes")
     stop = threading.Event()
-    load = Recorded(fleet.clients["n1"], [*common, "--rate", str(rate), "--check", "--bucket", "bench"])
+    load = CheckedLoad(cluster.clients["n1"], [*common, "--rate", str(rate), "--check", "--bucket", "bench"])
     load.wait_until_it_runs()
     time.sleep(healthy_s)
     steps = Steps()
-    take_steps(fleet, steps)
+    take_steps(cluster, steps)
     time.sleep(CALM_S)
     stop.set()
     windows, report, verdict = load.finish()
-    judge(fleet, windows, report, verdict, steps)
+    judge(cluster, windows, report, verdict, steps)
 
 
-def take_steps(fleet: Fleet, steps: Steps) -> None:
+def take_steps(cluster: ChangingCluster, steps: Steps) -> None:
     for number in (4, 5):
-        fleet.candidate(number, "n1")
+        cluster.candidate(number, "n1")
     time.sleep(2)
-    steps.step("n4 and n5 join, both at once", lambda: together(fleet, ("join", "n4", "n2"), ("join", "n5", "n3")))
-    steps.step("n2 leaves", lambda: operate(fleet, "n4", "leave", "n2"))
-    say(f"  n2 ended by itself with {fleet.wait('n2')}")
-    fleet.candidate(6, "n1")
+    steps.step("n4 and n5 join, together", lambda: run_together(cluster, ("join", "n4", "n2"), ("join", "n5", "n3")))
+    steps.step("n2 leaves", lambda: run_command(cluster, "n4", "leave", "n2"))
+    say(f"  n2 exited with {cluster.wait('n2')}")
+    cluster.candidate(6, "n1")
     time.sleep(2)
-    steps.step("n3 is replaced by n6", lambda: operate(fleet, "n5", "replace", "n3", "--by", "n6"))
-    say(f"  n3 ended by itself with {fleet.wait('n3')}")
-    steps.step("n4 moves to another address", lambda: move(fleet, "n4", 14))
+    steps.step("n3 is replaced by n6", lambda: run_command(cluster, "n5", "replace", "n3", "--by", "n6"))
+    say(f"  n3 exited with {cluster.wait('n3')}")
+    steps.step("n4 moves to another address", lambda: move(cluster, "n4", 14))
     for name in ("n1", "n4", "n5", "n6"):
-        steps.step(f"{name} is restarted", lambda name=name: restart(fleet, name))  # type: ignore[misc]
+        steps.step(f"{name} is restarted", lambda name=name: restart(cluster, name))  # type: ignore[misc]
 
 
-def operate(fleet: Fleet, through: str, command: str, *arguments: str) -> None:
-    """Give an operator's command, and wait until it says that it is done."""
+def run_command(cluster: ChangingCluster, through: str, command: str, *arguments: str) -> None:
+    """Run an operator's command, and wait until it has finished."""
     done = subprocess.run(
-        [*QUORATE, command, *arguments, "--yes", "--json", "--node", fleet.clients[through]],
+        [*QUORATE, command, *arguments, "--yes", "--json", "--node", cluster.clients[through]],
         capture_output=True,
         check=False,
     )
@@ -201,9 +202,10 @@ def operate(fleet: Fleet, through: str, command: str, *arguments: str) -> None:
         raise SystemExit(f"{command} {arguments} failed: {done.stderr.decode()}")
 
 
-def together(fleet: Fleet, *commands: tuple[str, str, str]) -> None:
+def run_together(cluster: ChangingCluster, *commands: tuple[str, str, str]) -> None:
     threads = [
-        threading.Thread(target=operate, args=(fleet, through, command, name)) for command, name, through in commands
+        threading.Thread(target=run_command, args=(cluster, through, command, name))
+        for command, name, through in commands
     ]
     for thread in threads:
         thread.start()
@@ -211,20 +213,20 @@ def together(fleet: Fleet, *commands: tuple[str, str, str]) -> None:
         thread.join()
 
 
-def move(fleet: Fleet, name: str, number: int) -> None:
-    fleet.stop(name)
-    fleet.move(name, number)
-    fleet.wait_connected(("n1", "n4", "n5", "n6"))
+def move(cluster: ChangingCluster, name: str, number: int) -> None:
+    cluster.stop(name)
+    cluster.move(name, number)
+    cluster.wait_connected(("n1", "n4", "n5", "n6"))
 
 
-def restart(fleet: Fleet, name: str) -> None:
-    fleet.stop(name)
-    fleet.start(name)
-    fleet.wait_connected(("n1", "n4", "n5", "n6"))
+def restart(cluster: ChangingCluster, name: str) -> None:
+    cluster.stop(name)
+    cluster.start(name)
+    cluster.wait_connected(("n1", "n4", "n5", "n6"))
 
 
-class Recorded:
-    """A `quorate bench --check` that runs until it is told to stop, read line by line."""
+class CheckedLoad:
+    """A `quorate bench --check` that runs until it is stopped, and whose output is collected."""
 
     SECONDS = 600
 
@@ -234,11 +236,11 @@ class Recorded:
         self._address = address
 
     def wait_until_it_runs(self) -> None:
-        """The load writes its keys first."""
+        """Wait until the load generator has written its keys, and begins to measure."""
         time.sleep(15)
 
     def finish(self) -> tuple[list[Window], dict[str, Any], dict[str, Any]]:
-        """(a window a second, the whole phase, what the last look at every key found)"""
+        """Return the results of each second, of the whole run, and of the final read of every key."""
         self._process.terminate()
         out, err = self._process.communicate()
         lines = [json.loads(line) for line in out.splitlines()]
@@ -247,7 +249,9 @@ class Recorded:
         return lines[:-2], lines[-2], lines[-1]
 
 
-def judge(fleet: Fleet, windows: list[Window], report: dict[str, Any], verdict: dict[str, Any], steps: Steps) -> None:
+def judge(
+    cluster: ChangingCluster, windows: list[Window], report: dict[str, Any], verdict: dict[str, Any], steps: Steps
+) -> None:
     first = steps.done[0][1]
     healthy_ms = statistics.median(window["p99_ms"] for window in windows if window["unix_ms"] + 1000 <= first)
     say(f"\nwhole run: {report['ops_per_s']} ops/s for {len(windows)} s, errors {report['errors']}")
@@ -260,45 +264,36 @@ def judge(fleet: Fleet, windows: list[Window], report: dict[str, Any], verdict: 
             f"{over} of {len(during)} s: {', '.join(f'{figure:.0f}' for figure in during)}"
         )
     failed = report["failed_puts"] + report["failed_gets"]
-    required("failed requests", failed, "0", failed == 0)
+    check_target("failed requests", failed, "0", failed == 0)
     stale = report["errors"].get("StaleRead", 0)
-    required("reads that missed an acknowledged put", stale, "0", stale == 0)
-    required("acknowledged puts lost", verdict["lost"], "0", verdict["lost"] == 0 and verdict["unread"] == 0)
-    hints = wait_for_no_hints(fleet)
-    required("hints left", hints, "0", hints == 0)
+    check_target("reads that missed an acknowledged put", stale, "0", stale == 0)
+    check_target("acknowledged puts lost", verdict["lost"], "0", verdict["lost"] == 0 and verdict["unread"] == 0)
+    hints = wait_for_no_hints(cluster)
+    check_target("hints left", hints, "0", hints == 0)
     keys = [b"bench:user%012d" % number for number in range(0, verdict["keys"], max(1, verdict["keys"] // SAMPLE))]
-    differing = sum(differs(fleet.document("n1", "KV.WHERE", key)) for key in keys)
-    required(f"keys whose replicas differ, of {len(keys)}", differing, "0", differing == 0)
-    ring = fleet.document("n1", "KV.RING")
+    differing = sum(differs(cluster.document("n1", "KV.WHERE", key)) for key in keys)
+    check_target(f"keys whose replicas differ, of {len(keys)}", differing, "0", differing == 0)
+    ring = cluster.document("n1", "KV.RING")
     owned = Counter(ring["owners"])
     names = {member["number"]: member["name"] for member in ring["members"]}
     shares = {names[number]: count / len(ring["owners"]) for number, count in sorted(owned.items())}
     even = max(abs(share * len(names) - 1) for share in shares.values())
     say(f"ring version {ring['version']}: " + ", ".join(f"{name} {share:.1%}" for name, share in shares.items()))
-    required("distance from the fair share, at most", f"{even:.1%}", "≤ 5%", even <= 0.05)
+    check_target("distance from the fair share, at most", f"{even:.1%}", "≤ 5%", even <= 0.05)
 
 
 def differs(document: dict[str, Any]) -> bool:
     return len({(replica["state"], replica.get("digest")) for replica in document["replicas"]}) != 1
 
 
-def wait_for_no_hints(fleet: Fleet) -> int:
+def wait_for_no_hints(cluster: ChangingCluster) -> int:
     hints = -1
     for _ in range(300):
-        hints = hints_document(fleet.document("n1", "KV.STATUS"))["hints"]
+        hints = hints_document(cluster.document("n1", "KV.STATUS"))["hints"]
         if hints == 0:
             break
         time.sleep(0.1)
     return hints
-
-
-def required(what: str, measured: object, wanted: str, met: bool) -> None:
-    say(f"{'ok  ' if met else 'MISS'} {what}: {measured} (required: {wanted})")
-
-
-def say(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
 
 
 if __name__ == "__main__":

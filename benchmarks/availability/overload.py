@@ -4,6 +4,8 @@
 
 Three nodes serve one replica group. The benchmark measures how many writes they can take, and offers twice as many.
 It then offers a quarter, and looks for the second from which they all succeed promptly.
+
+It checks the rule of docs/internals/consensus.md that no replica takes over from a leader that is only late.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ Outcome = tuple[float, float, bool]
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=int, default=60, help="of overload")
+    parser.add_argument("--seconds", type=int, default=60, help="duration of the overload")
     seconds = parser.parse_args().seconds
     with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "data", 3, as_redis=True) as nodes:
         asyncio.run(offer(nodes, PEAK_S, 0))  # Elects the leader, and warms it up.

@@ -1,1 +1,1 @@
-"""How long do a repair, a backup, a restore and a join take?"""
+"""How long do a restore, a repair, a join and an export take?"""

@@ -2,7 +2,7 @@
 
     python -m benchmarks.bulk_work.cost_per_key [--keys 100000] [--conflicts siblings]
 
-Three nodes hold JSON documents of 100 bytes, and serve no clients. `large_store.py` compares with another release.
+Three nodes hold JSON documents of 100 bytes, and serve no clients.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import redis
 
-from benchmarks.availability.membership import Fleet
+from benchmarks.availability.membership import ChangingCluster
 from benchmarks.shared.local_nodes import QUORATE, say
 
 BATCH_KEYS = 500
@@ -39,52 +39,52 @@ def fill(client: redis.Redis, keys: int) -> None:
         batch.execute()
 
 
-def measure(fleet: Fleet, keys: int, conflicts: str) -> None:
+def measure(cluster: ChangingCluster, keys: int, conflicts: str) -> None:
     def quorate(*words: str) -> None:
-        subprocess.run([*QUORATE, *words, "--node", fleet.clients["n1"]], check=True, capture_output=True)
+        subprocess.run([*QUORATE, *words, "--node", cluster.clients["n1"]], check=True, capture_output=True)
 
     def show(name: str, work: Callable[[], object]) -> None:
-        before_s = fleet.cpu_s()
+        before_s = cluster.cpu_s()
         work()
-        say(f"{name}: {1e6 * (fleet.cpu_s() - before_s) / keys:.1f} µs a key")
+        say(f"{name}: {1e6 * (cluster.cpu_s() - before_s) / keys:.1f} µs a key")
 
     def build_index() -> None:
-        fleet.document("n1", "KV.INDEX", "CREATE", "b", "city", "city")
-        wait_until(lambda: fleet.document("n1", "KV.INDEX", "LIST", "b")["indexes"][0]["state"] == "ready")
+        cluster.document("n1", "KV.INDEX", "CREATE", "b", "city", "city")
+        wait_until(lambda: cluster.document("n1", "KV.INDEX", "LIST", "b")["indexes"][0]["state"] == "ready")
 
     def is_cleaned_up() -> bool:
-        reports = [member["report"] for member in fleet.document("n1", "KV.STATUS")["members"]]
+        reports = [member["report"] for member in cluster.document("n1", "KV.STATUS")["members"]]
         handed_over: int = sum(report.get("counters", {}).get("strays_handed_over", 0) for report in reports)
         return handed_over >= 0.74 * keys  # The new node takes about three quarters of the keys.
 
-    client = redis.Redis.from_url(f"redis://{fleet.clients['n1']}", protocol=2, socket_timeout=WAIT_S_MAX)
+    client = redis.Redis.from_url(f"redis://{cluster.clients['n1']}", protocol=2, socket_timeout=WAIT_S_MAX)
     client.execute_command("KV.BUCKET", "b", f"conflicts={conflicts}")
     client.config_set("request_timeout_ms", 20_000)
     fill(client, keys)
     show("DBSIZE", client.dbsize)
-    show("export", lambda: quorate("export", "b", str(fleet.plan.path / "export")))
-    fleet.candidate(4, "n1")
-    join = [*QUORATE, "join", "n4", "--yes", "--node", fleet.clients["n1"]]
+    show("export", lambda: quorate("export", "b", str(cluster.plan.path / "export")))
+    cluster.candidate(4, "n1")
+    join = [*QUORATE, "join", "n4", "--yes", "--node", cluster.clients["n1"]]
     with subprocess.Popen(join, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-        show("join", lambda: wait_until(lambda: "handing over" in (fleet.plan.path / "n1.log").read_text(), 0.02))
+        show("join", lambda: wait_until(lambda: "handing over" in (cluster.plan.path / "n1.log").read_text(), 0.02))
         show("clean-up", lambda: wait_until(is_cleaned_up))
     show("index", build_index)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--conflicts", default="siblings")
+    parser.add_argument("--keys", type=int, default=100_000, help="number of keys")
+    parser.add_argument("--conflicts", default="siblings", help="kind of bucket: siblings, lww or none")
     options, founders = parser.parse_args(), ("n1", "n2", "n3")
     with tempfile.TemporaryDirectory() as folder:
-        fleet = Fleet(Path(folder) / "cluster")
+        cluster = ChangingCluster(Path(folder) / "cluster")
         try:
             for name in founders:
-                fleet.start(name)
-            fleet.wait_connected(founders)
-            measure(fleet, options.keys, options.conflicts)
+                cluster.start(name)
+            cluster.wait_connected(founders)
+            measure(cluster, options.keys, options.conflicts)
         finally:
-            fleet.close()
+            cluster.close()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Three nodes with a large store on a slow disk, for `large_store.py`.
+"""Three nodes with a large store on a slow disk, for `large_store.py` and `restore_repair_join.py`.
 
 The records are written once, directly as table files. All nodes and runs share those files through hard links.
 """

@@ -194,16 +194,21 @@ def _after(seconds: float) -> Callable[[], bool]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", type=int, default=500_000)
-    parser.add_argument("--value-bytes", type=int, default=500)
-    parser.add_argument("--read-ms", type=float, default=5)
+    parser.add_argument("--keys", type=int, default=500_000, help="number of keys")
+    parser.add_argument("--value-bytes", type=int, default=500, help="size of each value")
+    parser.add_argument("--read-ms", type=float, default=5, help="delay of each read")
     parser.add_argument("--other", metavar="PYTHON", help="the interpreter of another installation")
     parser.add_argument("--only", default=",".join(SCENARIOS), help="scenarios, separated by commas; they may repeat")
-    parser.add_argument("--seconds", type=float, default=5, help="for each kind of request")
-    parser.add_argument("--idle-seconds", type=float, default=600)
+    parser.add_argument("--seconds", type=float, default=5, help="duration of each kind of request")
+    parser.add_argument("--idle-seconds", type=float, default=600, help="duration of the scenario idle")
     parser.add_argument("--limit", type=float, default=900, help="seconds after which a scenario is cut short")
-    parser.add_argument("--rate", type=float, default=0)
-    parser.add_argument("--folder", type=Path, default=Path(__file__).parents[2] / "build" / "large-store")
+    parser.add_argument("--rate", type=float, default=0, help="gets a second during background work")
+    parser.add_argument(
+        "--folder",
+        type=Path,
+        default=Path(__file__).parents[2] / "build" / "large-store",
+        help="where the store is kept",
+    )
     options = parser.parse_args()
     if not set(names := options.only.split(",")) <= set(SCENARIOS):
         parser.error(f"the scenarios are {', '.join(SCENARIOS)}")

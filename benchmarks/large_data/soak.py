@@ -77,11 +77,11 @@ class Sessions:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--minutes", type=float, default=30, help="duration of the run")
     parser.add_argument("--rate", type=int, default=2_500, help="new keys a second")
-    parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3))
-    parser.add_argument("--ttl", type=int, default=10, help="lifetime of a key in seconds")
-    parser.add_argument("--value-bytes", type=int, default=100)
+    parser.add_argument("--nodes", type=int, default=3, choices=(1, 2, 3), help="size of the cluster")
+    parser.add_argument("--ttl", type=int, default=10, help="TTL of each key, in seconds")
+    parser.add_argument("--value-bytes", type=int, default=100, help="size of each value")
     parser.add_argument("--window", type=float, default=10, help="seconds between samples")
     parser.add_argument("--plot", type=Path, help="an SVG or PNG file")
     parser.add_argument("--json", type=Path, help="a file for the samples")

@@ -5,6 +5,8 @@
 A host is a network namespace with an address of its own, which needs root, `ip` and `nft`. After each step, values,
 siblings, TTLs, deletions and bucket properties are checked. In the end, each record of the last backup is compared
 with the one in the restored cluster.
+
+It checks the procedures of docs/operate/scale.md and docs/operate/restore.md with a large store.
 """
 
 from __future__ import annotations
@@ -160,7 +162,7 @@ def step(hosts: Hosts, name: str, *, empty: bool = False) -> Iterator[None]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     parser.add_argument("--rate", type=int, default=500, help="operations a second during backup and restarts")
     options = parser.parse_args()
     os.environ["QUORATE_SECRET"] = os.environ["QUORATE_PASSWORD"] = SECRET
@@ -169,7 +171,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="quorate-hosts-") as name:
         hosts = Hosts(net, Path(name))
         try:
-            live(hosts, Path(name), options.keys, options.rate)
+            run_lifecycle(hosts, Path(name), options.keys, options.rate)
         except QuorateError as error:
             raise SystemExit(f"{type(error).__name__}: {error}") from error
         finally:
@@ -177,7 +179,7 @@ def main() -> None:
             net.close()
 
 
-def live(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
+def run_lifecycle(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
     first = (1, 2, 3, 4, 5)
     with step(hosts, "founded on five hosts", empty=True):
         hosts.start(first, "--peers", first)
@@ -185,7 +187,7 @@ def live(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
         write_samples(hosts)
         many = ("--keys", str(keys), "--value-bytes", "50", "--processes", "2")
         Load(hosts.node(), "--workload", "get", "--seconds", "1", *many).finish()
-    load = busy(hosts, rate, 20)
+    load = checked_load(hosts, rate, 20)
     made = hosts.run("backup", str(path / "backups"))
     say(f"backed up {made['size_bytes'] / 2**20:.0f} MiB in {made['seconds']} s, with {load_text()}")
     report_errors(load)
@@ -199,7 +201,7 @@ def live(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
             hosts.move(host)
         hosts.start(first, "--peers", first)
     with step(hosts, "restarted all hosts in turn, under load"):
-        load = busy(hosts, rate, 30)
+        load = checked_load(hosts, rate, 30)
         for host in reversed(first):
             hosts.end([host])
             hosts.start([host], "--peers", first)
@@ -223,7 +225,7 @@ def live(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
     compare(path / "backups", path / "again")
 
 
-def busy(hosts: Hosts, rate: int, seconds: int) -> Load:
+def checked_load(hosts: Hosts, rate: int, seconds: int) -> Load:
     """Run clients that check their reads, in a separate bucket."""
     figures = ("--rate", str(rate), "--seconds", str(seconds), "--keys", "2000", "--bucket", "other")
     return Load(hosts.node(), "--workload", "mixed", "--check", *figures)

@@ -29,7 +29,7 @@ from quorate.storage.envelope import unpack
 from quorate_testing.trials.regional_network import RegionalNetwork
 
 HOSTS = 3
-"""In each region."""
+"""The number of hosts in each region."""
 VERIFY_S = 120
 CLIENT_TIMEOUT_MS = 10_000
 _END = b"\xff" * 8

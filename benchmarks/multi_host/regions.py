@@ -6,6 +6,8 @@ Nodes and clients are real processes in network namespaces, which need root, `ip
 their own region, in all regions at the same time. The last region of `--delays` is the one that is cut off for ten
 minutes, and that is added and removed. `--quick` shortens the outage to one minute, and the rest likewise. Exits with 1
 if a target is missed.
+
+It checks the claims of docs/operate/regions.md about latency, traffic and outages.
 """
 
 from __future__ import annotations
@@ -32,15 +34,15 @@ from quorate_testing.trials.regional_network import RegionalNetwork, Traffic, pa
 
 P99_AIM_MS = 10
 LAG_AIM = 2.0
-"""Times the one-way latency."""
+"""The limit, as a multiple of the one-way latency."""
 TRAFFIC_AIM = 1.2
-"""Times the size of the record, for each remote region."""
+"""The limit for each remote region, as a multiple of the record's size."""
 EQUAL_AIM_S = 300
 VALUE_BYTES = 1000
 SAMPLES = 100
 MARKER_TIMEOUT_S = 30
 KEYS = 2000
-"""That clients of one region use, except in the step `membership`."""
+"""The keys that the clients of one region use, except in the step `membership`."""
 MIXED = ("--workload", "mixed", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES))
 ENDLESS = (*MIXED, "--concurrency", "8", "--seconds", "7200", "--windows", "1")
 """Eight requests at a time write the keys first."""
@@ -51,7 +53,7 @@ class Bench:
 
     cluster: RegionalCluster
     regions: list[str]
-    """Those that the cluster begins with."""
+    """The regions that the cluster begins with."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.quick: bool = options.quick
@@ -121,7 +123,7 @@ def traffic(bench: Bench) -> None:
     """Check that each write is sent to each other region once."""
     cluster, (source, *others) = bench.cluster, bench.regions
     seconds = bench.some(30, 10)
-    idle = moved(cluster, others, lambda: time.sleep(seconds))
+    idle = measure_traffic(cluster, others, lambda: time.sleep(seconds))
     puts = ("--workload", "put", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES), "--warm-up", "0")
     load = ("--concurrency", "8", "--rate", "300", "--seconds", str(seconds))
     count = KEYS  # Each key is written once before.
@@ -131,7 +133,7 @@ def traffic(bench: Bench) -> None:
         count += RegionalLoad(cluster, [source], "traffic", *puts, *load).finish(60 + seconds)[source][-1]["count"]
         time.sleep(1)  # The last writes arrive.
 
-    busy = moved(cluster, others, put)
+    busy = measure_traffic(cluster, others, put)
     record_bytes = cluster.record_bytes(source, VALUE_BYTES)
     for region in others:
         (sent, received), took_s = busy[region]
@@ -145,7 +147,9 @@ def traffic(bench: Bench) -> None:
         say(f"  without load: {(idle_sent + idle_received) / idle_s:.0f} bytes per second")
 
 
-def moved(cluster: RegionalCluster, regions: list[str], act: Callable[[], object]) -> dict[str, tuple[Traffic, float]]:
+def measure_traffic(
+    cluster: RegionalCluster, regions: list[str], act: Callable[[], object]
+) -> dict[str, tuple[Traffic, float]]:
     """Return the traffic of each region during an action, and its duration in seconds."""
     before, began = {region: cluster.net.traffic(region) for region in regions}, time.monotonic()
     act()
@@ -231,7 +235,7 @@ def membership(bench: Bench) -> None:
         names = {f"h{host}" for host in hosts}
         eventually(lambda: {one["name"] for one in cluster.run("members")["candidates"]} >= names)
         join = partial(cluster.run, "join", "--region", new, "--yes")
-        sent = moved(cluster, [new], lambda: timed(f"{new} joins", join))[new][0].received
+        sent = measure_traffic(cluster, [new], lambda: timed(f"{new} joins", join))[new][0].received
         size = bench.keys * cluster.record_bytes(old[0], 200)
         say(f"  it was sent {sent / size:.1f} times the size of all records")
         here = RegionalLoad(cluster, [new], "checked", *MIXED, "--check", "--rate", "100", "--seconds", "10")
@@ -257,7 +261,7 @@ def timed(what: str, act: Callable[[], object]) -> None:
 STEPS = {"speed": speed, "traffic": traffic, "outage": outage, "membership": membership}
 
 
-def take(bench: Bench, net: RegionalNetwork, regions: list[str], steps: list[str]) -> None:
+def run_steps(bench: Bench, net: RegionalNetwork, regions: list[str], steps: list[str]) -> None:
     """Run the steps on a new cluster in these regions."""
     with TemporaryDirectory(prefix="quorate-regions-") as name:
         cluster = RegionalCluster(net, Path(name))
@@ -283,9 +287,14 @@ def take(bench: Bench, net: RegionalNetwork, regions: list[str], steps: list[str
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="short versions of all steps")
-    parser.add_argument("--steps", default=",".join(STEPS), help="default: all")
-    parser.add_argument("--delays", type=parse_delays, default="eu-us=40,eu-ap=150,us-ap=150", help="one-way, in ms")
-    parser.add_argument("--keys", type=int, default=200_000, help="in the cluster that gets another region")
+    parser.add_argument("--steps", default=",".join(STEPS), help="steps, separated by commas; default: all")
+    parser.add_argument(
+        "--delays",
+        type=parse_delays,
+        default="eu-us=40,eu-ap=150,us-ap=150",
+        help="one-way delays between regions, in ms",
+    )
+    parser.add_argument("--keys", type=int, default=200_000, help="keys in the cluster that gets another region")
     parser.add_argument(
         "--rate", type=float, default=0, help="operations per second of all regions; default: half load"
     )
@@ -301,9 +310,9 @@ def main() -> None:
     try:
         net.open()
         if together := [step for step in steps if step != "membership"]:
-            take(bench, net, net.regions, together)
+            run_steps(bench, net, net.regions, together)
         if "membership" in steps:
-            take(bench, net, net.regions[:-1], ["membership"])
+            run_steps(bench, net, net.regions[:-1], ["membership"])
     except QuorateError as error:
         raise SystemExit(f"{type(error).__name__}: {error}") from error
     finally:

@@ -193,10 +193,10 @@ async def time_stream(addresses: list[str], count: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.5, help="of each workload in each round")
-    parser.add_argument("--items", type=int, default=1_500, help="of the smaller table, and of the stream")
-    parser.add_argument("--dynalite", type=Path, help="its cli.js, from `npm install dynalite`")
+    parser.add_argument("--rounds", type=int, default=5, help="turns of each workload")
+    parser.add_argument("--seconds", type=float, default=1.5, help="duration of a turn")
+    parser.add_argument("--items", type=int, default=1_500, help="items in the smaller table, and in the stream")
+    parser.add_argument("--dynalite", type=Path, help="dynalite's cli.js, from `npm install dynalite`")
     options, peer, dynalite = parser.parse_args(), None, []
     with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "cluster", 3) as nodes:
         if options.dynalite:

@@ -1,13 +1,11 @@
 """Measure the throughput of Celery, RQ and BullMQ, and a blocked worker's wake-up time, on Quorate and on Redis.
 
-    python -m benchmarks.other_stores.job_queues [--nodes 3] [--rounds 3] [--jobs 200] [--wakes 500] [--profile]
-        [QUEUE ...]
+    python -m benchmarks.other_stores.job_queues [--nodes 3] [--rounds 3] [--jobs 200] [--wakes 500] [--other PYTHON]
+        [--profile] [QUEUE ...]
 
-A cluster (rocksdb, --as-redis), and a Redis that syncs its log once a second. On Quorate, each of three workers uses
-another node, and the worker that is timed uses another node than its producer. The servers take turns, so that a change
-in the machine's speed affects both alike. Prints the medians. In each round, RQ runs `--jobs` jobs, and the others five
-times as many. BullMQ needs `npm`. `--profile` adds a round that shows where the nodes' processor time goes. It needs
-`perf`.
+It runs a cluster with `--as-redis`, and a Redis that syncs its log once a second. On Quorate, each of three workers
+uses a different node, and the worker that is timed does not use its producer's node. The servers take turns, so that a
+change in the machine's speed affects all alike. The table has the medians of the rounds. BullMQ needs `npm`.
 """
 
 from __future__ import annotations
@@ -20,14 +18,16 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from redis import Connection
 from tests.foreign.job_queues import PROGRAMS, JobQueue, bullmq_command
 
-from benchmarks.shared.local_nodes import cpu_s, free_base_port, running, say
+from benchmarks.shared.installed_cluster import installed_cluster
+from benchmarks.shared.local_nodes import cpu_s, free_base_port, say, say_table
 from benchmarks.shared.node_profile import profile
 
 QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1), "BullMQ": ("bullmq_jobs.mjs", 5)}
@@ -36,6 +36,17 @@ BLOCKS_S = 0.01
 """Time for a pop to begin waiting."""
 SETTLES_S = 1.2
 """Time for the nodes to remove the marks of the last transactions."""
+
+
+class Server(NamedTuple):
+    addresses: list[str]
+    pids: list[int]
+    """The processes whose processor time is measured."""
+
+    @property
+    def ports(self) -> list[int]:
+        """One port for each of the three workers."""
+        return [int(address.rpartition(":")[2]) for address in self.addresses[:3]]
 
 
 @contextmanager
@@ -91,7 +102,7 @@ def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]
     queue.add(jobs)
     queue.wait_for_jobs()
     rate = jobs / (time.perf_counter() - began_s)
-    time.sleep(SETTLES_S)
+    time.sleep(SETTLES_S if pids else 0)
     return rate, 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
 
 
@@ -100,41 +111,53 @@ def count_jobs(queue: JobQueue, jobs: int) -> int:
     return jobs
 
 
+def measure(title: str, servers: dict[str, Server], options: argparse.Namespace) -> list[str]:
+    """Return the table's row for one queue."""
+    program, factor = QUEUES[title]
+    jobs = factor * options.jobs
+    with ExitStack() as stack:
+        # With one port, the warm-up waits for only one worker. So Redis is first: the others start in the meantime.
+        queues = {name: stack.enter_context(workers(program, servers[name].ports)) for name in reversed(servers)}
+        rounds = [
+            {name: run_jobs(queues[name], jobs, server.pids) for name, server in servers.items()}
+            for _ in range(options.rounds)
+        ]
+        if options.profile:
+            ours = servers["Quorate"]
+            profile(f"{title}, one job", ours.addresses, ours.pids, partial(count_jobs, queues["Quorate"], jobs))
+    rates = {name: statistics.median(one[name][0] for one in rounds) for name in servers}
+    job_ms = statistics.median(one["Quorate"][1] for one in rounds)
+    for name, rate in rates.items():
+        each = ", ".join(f"{one[name][0]:.0f}" for one in rounds)
+        ratio = "" if name == "Quorate" else f" Quorate reaches {rates['Quorate'] / rate:.2f} of the median."
+        say(f"{title} on {name}: {each} jobs a second.{ratio}")
+    return [title, *(f"{rate:,.0f}" for rate in rates.values()), f"{job_ms:.1f}"]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("queues", nargs="*", default=list(QUEUES), metavar="QUEUE", help=", ".join(QUEUES))
-    parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--jobs", type=int, default=200)
-    parser.add_argument("--wakes", type=int, default=500)
-    parser.add_argument("--profile", action="store_true")
+    parser.add_argument("--nodes", type=int, default=3, help="size of the cluster, at least 3")
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each server")
+    parser.add_argument(
+        "--jobs", type=int, default=200, help="jobs in a round of RQ; the others run five times as many"
+    )
+    parser.add_argument("--wakes", type=int, default=500, help="how often to time a blocked worker")
+    parser.add_argument("--other", metavar="PYTHON", help="also measure the release that this interpreter has")
+    parser.add_argument("--profile", action="store_true", help="show where the processor time goes; needs perf")
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        running(Path(folder) / "cluster", options.nodes, as_redis=True) as nodes,
-        redis_server(Path(folder)) as redis_port,
-    ):
-        numbers = range(1, options.nodes + 1)
-        quorate = [int(nodes.address(number).rpartition(":")[2]) for number in (1, 2, 3)]
-        pids = [nodes.pid(number) for number in numbers]
-        servers = {"Quorate": quorate, "Redis": [redis_port] * 3}
-        for name, ports in servers.items():
-            cuts = statistics.quantiles(wake_times_ms(ports, options.wakes), n=100)
+    releases = {"Quorate": sys.executable} | ({"the other release": options.other} if options.other else {})
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        servers = {}
+        for name, python in releases.items():
+            cluster = stack.enter_context(installed_cluster(python, options.nodes, "--as-redis"))
+            servers[name] = Server(cluster.addresses, cluster.pids)
+        servers["Redis"] = Server([f"127.0.0.1:{stack.enter_context(redis_server(Path(folder)))}"] * 3, [])
+        for name, server in servers.items():
+            cuts = statistics.quantiles(wake_times_ms(server.ports, options.wakes), n=100)
             say(f"{name}: a blocked worker has its job after {cuts[49]:.2f} ms (p99: {cuts[98]:.2f} ms)")
-        for title in options.queues:
-            program, factor = QUEUES[title]
-            jobs = factor * options.jobs
-            # With one port, the warm-up shows only one worker. The others start while those for Quorate do.
-            with workers(program, servers["Redis"]) as on_redis, workers(program, quorate) as on_quorate:
-                rounds = [
-                    (*run_jobs(on_quorate, jobs, pids), run_jobs(on_redis, jobs, [])[0]) for _ in range(options.rounds)
-                ]
-                if options.profile:
-                    addresses = [nodes.address(number) for number in numbers]
-                    profile(f"{title}, one job", addresses, pids, partial(count_jobs, on_quorate, jobs))
-            ours, job_ms, theirs = map(statistics.median, zip(*rounds, strict=True))
-            say(f"{title}: {ours:.0f} jobs/s on Quorate, {theirs:.0f} on Redis ({ours / theirs:.2f})")
-            say(f"{title}: the nodes use {job_ms:.1f} ms of processor time for each job")
+        rows = [measure(title, servers, options) for title in options.queues]
+    say_table(["jobs a second", *servers, "Quorate's processor time for a job, ms"], rows)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
-"""The stores that `throughput.py` compares: how to install and start them, three nodes each on loopback.
+"""The stores that `throughput.py` and `latency.py` compare: how to install them, and start them on loopback.
 
 Settings follow the makers' advice for new clusters, and differ only where one machine demands it:
 
 - Cassandra: what its `cassandra_latest.yaml` and `jvm17-server.options` set. The heap is 2 GiB per node. Tokens are
   assigned, which balances the nodes exactly and lets them start at the same time.
-- Redis: three masters, each with one replica. The append-only file is synced once per second.
+- Redis: a master and a replica for each node of the other stores. The append-only file is synced once per second.
 - etcd: its defaults, with the largest quota that its makers advise.
-- Quorate: its defaults, in buckets with `conflicts=lww`, since the others keep only the latest value as well.
+- Quorate: its defaults, with the buckets in `BUCKETS`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ Command = list[str | Path]
 REDIS = "redis-server=8.8.0=h9a70dda_0"
 REDIS_SHA256 = "5b3e688329464e616cb933e24486ddb267390a742d37a4a72be98ddf586f51a7"
 CASSANDRA_SHA256 = "468f1f52b1fd9d223b1dd529b835ea84bd6d829058fdca673365f144021cc69f"
-"""Of all its files together."""
+"""The checksum of all of Cassandra's files together."""
+BUCKETS = {"bench": "conflicts=siblings", "consistent": "conflicts=none", "synced": "durability=fsync"}
 JAVA_PACKAGES = {
     "exports": """
         java.base/java.lang.ref java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/jdk.internal.util
@@ -64,26 +65,31 @@ class Cluster(NamedTuple):
     pids: list[int]
 
 
-def install() -> None:
-    """Build or download what is missing in `INSTALLED`."""
-    for tool in ("go", "java", "mvn", "micromamba"):
+def install(stores: list[str]) -> None:
+    """Build or download the load generator and the `stores`, unless they are in `INSTALLED`."""
+    for tool in ("go", "micromamba", *(("java", "mvn") if "cassandra" in stores else ())):
         if shutil.which(tool) is None:
-            raise SystemExit(f"'{tool}' is not installed. Needed are Go 1.26, Java 17, Maven and micromamba.")
+            raise SystemExit(f"Install '{tool}'. You need Go 1.26 and micromamba, and for Cassandra Java 17 and Maven.")
     INSTALLED.mkdir(parents=True, exist_ok=True)
     for program, package in (("load", "."), ("etcd", "go.etcd.io/etcd/server/v3")):
-        subprocess.run(["go", "build", "-o", INSTALLED / program, package], cwd=SOURCES, check=True)
-    libraries, redis = INSTALLED / "cassandra", INSTALLED / "redis"
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", INSTALLED / program, package], cwd=SOURCES, check=True)
+    redis = INSTALLED / "redis"  # Cassandra uses this package's memory allocator too.
+    if not redis.exists():
+        subprocess.run(["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS], check=True)
+    (package_file,) = (redis / "conda-meta").glob("redis-server-*.json")
+    check(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
+    if "cassandra" in stores:
+        install_cassandra(INSTALLED / "cassandra")
+
+
+def install_cassandra(libraries: Path) -> None:
     if not libraries.exists():
         copy = ["mvn", "-q", "-B", "--strict-checksums", "dependency:copy-dependencies", "-DincludeScope=runtime"]
         subprocess.run([*copy, f"-DoutputDirectory={libraries}"], cwd=SOURCES, check=True)
-    if not redis.exists():
-        subprocess.run(["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS], check=True)
     digest = hashlib.sha256()
     for file in sorted(libraries.iterdir()):
         digest.update(file.read_bytes())
-    (package_file,) = (redis / "conda-meta").glob("redis-server-*.json")
     check(libraries, digest.hexdigest(), CASSANDRA_SHA256)
-    check(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
 
 
 def check(folder: Path, found: str, expected: str) -> None:
@@ -91,25 +97,25 @@ def check(folder: Path, found: str, expected: str) -> None:
         raise SystemExit(f"{folder} has the checksum {found}, not {expected}. Delete the folder, and try again.")
 
 
-def start_quorate(folder: Path, stack: ExitStack) -> Cluster:
-    nodes = stack.enter_context(running(folder, 3))
-    for bucket, durability in (("bench", "os"), ("synced", "fsync")):
-        properties = ["conflicts=lww", f"durability={durability}", "--node", nodes.address()]
-        subprocess.run([*QUORATE, "bucket", "set", bucket, *properties], capture_output=True, check=True)
+def start_quorate(folder: Path, stack: ExitStack, count: int) -> Cluster:
+    nodes = stack.enter_context(running(folder, count))
+    for bucket, setting in BUCKETS.items():
+        command = [*QUORATE, "bucket", "set", bucket, setting, "--node", nodes.address()]
+        subprocess.run(command, capture_output=True, check=True)
     numbers = [member.number for member in nodes.members]
     return Cluster([nodes.address(number) for number in numbers], [nodes.pid(number) for number in numbers])
 
 
-def start_redis(folder: Path, stack: ExitStack) -> Cluster:
-    base = free_base_port(6)
-    ports = range(base + 1, base + 7)
+def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
+    base = free_base_port(2 * count)
+    ports = range(base + 1, base + 1 + 2 * count)
     programs = INSTALLED / "redis" / "bin"
     processes = []
     for port in ports:
         data = folder / str(port)
         data.mkdir(parents=True)
         options = f"--port {port} --cluster-port {port + 100} --bind 127.0.0.1 --cluster-enabled yes"
-        options += " --appendonly yes --appendfsync everysec"
+        options += " --appendonly yes --appendfsync everysec --repl-diskless-sync-delay 0"
         command: Command = [programs / "redis-server", *options.split(), "--save", "", "--dir", data]
         processes.append(start(command, data, stack))
     addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -130,9 +136,9 @@ def start_redis(folder: Path, stack: ExitStack) -> Cluster:
     return Cluster(addresses, [process.pid for process in processes])
 
 
-def start_etcd(folder: Path, stack: ExitStack) -> Cluster:
-    base = free_base_port()
-    peers = {f"n{number}": f"http://127.0.0.1:{base + 100 + number}" for number in (1, 2, 3)}
+def start_etcd(folder: Path, stack: ExitStack, count: int) -> Cluster:
+    base = free_base_port(count)
+    peers = {f"n{number}": f"http://127.0.0.1:{base + 100 + number}" for number in range(1, count + 1)}
     members = ",".join(f"{name}={url}" for name, url in peers.items())
     processes = []
     for number, (name, peer) in enumerate(peers.items(), 1):
@@ -149,14 +155,14 @@ def start_etcd(folder: Path, stack: ExitStack) -> Cluster:
             data,
         ]
         processes.append(start(command, data, stack))
-    addresses = [f"127.0.0.1:{base + number}" for number in (1, 2, 3)]
+    addresses = [f"127.0.0.1:{base + number}" for number in range(1, count + 1)]
     wait_until(lambda: all(map(accepts, addresses)), processes, folder)
     return Cluster(addresses, [process.pid for process in processes])
 
 
-def start_cassandra(folder: Path, stack: ExitStack) -> Cluster:
-    base = free_base_port()
-    hosts = [f"127.0.0.{number}" for number in (1, 2, 3)]
+def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
+    base = free_base_port(count)
+    hosts = [f"127.0.0.{number}" for number in range(1, count + 1)]
     libraries = INSTALLED / "cassandra"
     (agent,) = libraries.glob("jamm-*.jar")
     options = [f"-javaagent:{agent}", *JAVA_OPTIONS.split()]
@@ -167,7 +173,7 @@ def start_cassandra(folder: Path, stack: ExitStack) -> Cluster:
         data = folder / host
         data.mkdir(parents=True)
         (data / "logback.xml").write_text(LOGBACK)
-        settings = cassandra_settings(data, host, base, (number - 1) * (2**64 // 3))
+        settings = cassandra_settings(data, host, base, number * (2**64 // count) - 2**63 + 1)
         (data / "cassandra.yaml").write_text(json.dumps(settings))  # JSON is YAML.
         properties = {
             "cassandra.config": f"file://{data}/cassandra.yaml",

@@ -1,8 +1,9 @@
-"""Compare Quorate with Redis Cluster, Cassandra and etcd on this machine: figures for docs/internals/comparison.md.
+"""Compare the peak throughput of Quorate, Redis Cluster, Cassandra and etcd, with three nodes each.
 
     python -m benchmarks.other_stores.throughput [--rounds 3] [--seconds 3] [--concurrency 64 1] [--value-bytes 1000]
 
-The first run installs the other stores in ~/.cache/quorate-peers, and needs Go 1.26, Java 17, Maven and micromamba.
+The first run installs the other stores in ~/.cache/quorate-peers. It needs Go 1.26 and micromamba, and for
+Cassandra Java 17 and Maven.
 
 All clusters start first, one after the other, and stay up. Cassandra is warmed until its rate is level. Each store then
 runs with each node pinned to one core if that makes its puts faster. In each round, one load generator
@@ -35,14 +36,14 @@ from benchmarks.other_stores.stores import (
     start_quorate,
     start_redis,
 )
-from benchmarks.shared.local_nodes import cpu_s, say
+from benchmarks.shared.local_nodes import cpu_s, say, say_table
 from quorate._compiled import COMPILED
 
 Result = dict[str, Any]
 Found = dict[tuple[str, int], dict[str, list[Result]]]
 """Results by phase, requests in flight, and contender."""
 
-STARTS: Final[dict[str, Callable[[Path, ExitStack], Cluster]]] = {
+STARTS: Final[dict[str, Callable[[Path, ExitStack, int], Cluster]]] = {
     "quorate": start_quorate,
     "redis": start_redis,
     "cassandra": start_cassandra,
@@ -56,13 +57,14 @@ class Contender(NamedTuple):
     title: str
     store: str
     client: str = ""
-    """Of the load generator; if it is not called as the store."""
+    """The load generator's name for the client, if it differs from `store`."""
     prefix: str = "bench:"
     phases: tuple[str, ...] = ("put", "get")
 
 
 CONTENDERS: Final = (
     Contender("Quorate", "quorate"),
+    Contender("Quorate, `conflicts=none`", "quorate", prefix="consistent:"),
     Contender("Quorate, `durability=fsync`", "quorate", prefix="synced:", phases=("put",)),
     Contender("Redis Cluster", "redis"),
     Contender("Redis Cluster, `WAIT 1`", "redis", client="redis-wait", phases=("put",)),
@@ -80,20 +82,20 @@ LEVEL_GAIN: Final = 1.05
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--stores", default=",".join(STARTS), help="which stores, separated by commas")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3, help="per phase")
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each store")
+    parser.add_argument("--seconds", type=float, default=3, help="duration of puts, and of gets, in a turn")
     parser.add_argument("--concurrency", type=int, nargs="+", default=[64, 1], help="requests in flight")
-    parser.add_argument("--value-bytes", type=int, default=1_000)
-    parser.add_argument("--keys", type=int, default=20_000)
+    parser.add_argument("--value-bytes", type=int, default=1_000, help="size of each value")
+    parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
     parser.add_argument("--java-warm-up", type=float, default=360, help="the most seconds of puts, and of gets")
     parser.add_argument("--install", action="store_true", help="only install the other stores")
     options = parser.parse_args()
-    install()
+    stores = options.stores.split(",")
+    install(stores)
     if options.install:
         return
     if not COMPILED:
         say("Quorate runs as plain Python, which is slower. Run `make compile` first to measure it as it is installed.")
-    stores = options.stores.split(",")
     with tempfile.TemporaryDirectory(prefix="quorate-peers-") as folder, ExitStack() as stack:
         clusters = {store: start(store, Path(folder), stack) for store in stores}
         found = measure([each for each in CONTENDERS if each.store in stores], clusters, options)
@@ -104,10 +106,10 @@ def main() -> None:
             say(f"{store}: {sum(map(memory_mib, cluster.pids)):.0f} MiB of memory in all {len(cluster.pids)} processes")
 
 
-def start(store: str, folder: Path, stack: ExitStack) -> Cluster:
+def start(store: str, folder: Path, stack: ExitStack, nodes: int = 3) -> Cluster:
     """Start a cluster on empty directories, and wait until it has stored a value."""
     began = time.monotonic()
-    cluster = STARTS[store](folder / store, stack)
+    cluster = STARTS[store](folder / store, stack, nodes)
     load(Contender(store, store), cluster, "fill", keys=1)
     say(f"{store}: started in {time.monotonic() - began:.1f} s")
     return cluster
@@ -173,7 +175,7 @@ def pin(cluster: Cluster, pinned: bool) -> None:
 
 
 def load(contender: Contender, cluster: Cluster, phase: str, **options: float) -> Result:
-    """Run the load generator; the figures of the phase, with the processor time of all nodes for one operation."""
+    """Run the load generator. Return its figures, and the processor time of all nodes for one operation."""
     command: Command = [INSTALLED / "load", "-store", contender.client or contender.store, "-phase", phase]
     command += ["-addresses", ",".join(cluster.addresses), "-prefix", contender.prefix]
     command += [f"-{name.replace('_', '-')}={value}" for name, value in options.items()]
@@ -210,13 +212,16 @@ def memory_mib(pid: int) -> float:
 
 
 def report(title: str, found: dict[str, list[Result]]) -> None:
-    say(f"\n| {title} | ops/s | p50 ms | p99 ms | p99.9 ms | processor time µs |\n|---|---|---|---|---|---|")
+    rows, base_rate = [], None
     for contender, results in found.items():
         rate, p50, p99, p999, cpu_us = (
             statistics.median(result[field] for result in results)
             for field in ("ops_per_s", "p50_ms", "p99_ms", "p999_ms", "cpu_us")
         )
-        say(f"| {contender} | {rate:,.0f} | {p50:.2f} | {p99:.2f} | {p999:.2f} | {cpu_us:.0f} |")
+        base_rate = base_rate or rate
+        ratio_and_latencies = [f"{one:.2f}" for one in (rate / base_rate, p50, p99, p999)]
+        rows.append([contender, f"{rate:,.0f}", *ratio_and_latencies, f"{cpu_us:.0f}"])
+    say_table([title, "ops/s", "ratio to the first row", "p50 ms", "p99 ms", "p99.9 ms", "processor time µs"], rows)
 
 
 if __name__ == "__main__":

@@ -215,10 +215,10 @@ async def run_phase(phase: str, clients: list[Client], options: argparse.Namespa
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--concurrency", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=10)
-    parser.add_argument("--value-bytes", type=int, default=1000)
-    parser.add_argument("--keys", type=int, default=20_000)
+    parser.add_argument("--concurrency", type=int, default=64, help="requests in flight")
+    parser.add_argument("--seconds", type=float, default=10, help="duration of puts, and of gets")
+    parser.add_argument("--value-bytes", type=int, default=1000, help="size of each value")
+    parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
     parser.add_argument("--port", type=int, default=7901, help="first of three client ports; peer ports are 100 higher")
     parser.add_argument("--node", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--folder", help=argparse.SUPPRESS)

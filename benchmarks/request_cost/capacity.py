@@ -1,13 +1,15 @@
-"""Measure the processor time of requests, and the disk space and memory of keys.
+"""Measure the tables behind docs/operate/capacity.md, and check that page's formula for processor time.
 
-    python -m benchmarks.request_cost.capacity [--rounds 4] [--seconds 3] [--keys 150000]
+    python -m benchmarks.request_cost.capacity [--rounds 3] [--seconds 1.5] [--keys 50000]
 
-Three nodes with n=3 serve Redis's SET and GET with values of 100 bytes, 64 requests in flight. Ordinary clients have
-one request on each connection, and pipelining clients 16. Requests go to any node, as from clients that do not know the
-ring. The cases take turns, so other load on the machine affects all of them alike. Processor time is that of all nodes,
-without the load generator. Ordinary clients then send a half and a tenth of their peak rate, at random times.
+Three nodes serve Redis's SET and GET on 64 connections, each with one request at a time. Requests go to any node, as
+from clients that do not know the ring. Below the peak, they are sent at random times. Processor time is that of all
+nodes, without the load generator. The cases take turns, and the tables have the medians of the rounds.
 
-Then one node with n=1 stores keys of 16 bytes with random values, which do not compress, and is stopped.
+1. *Cores at each rate*, for only SETs and only GETs of 100 bytes. Values of 10,000 bytes give the cost of a megabyte.
+2. *The check.* The formula predicts loads that are not in that table: half SETs and half GETs, of 100 and of 1,000
+   bytes, at a tenth and at half of their peak rate. The exit code is 1 if a prediction is off by more than 30%.
+3. *Disk and memory.* One node stores keys of 16 bytes with random values, which do not compress.
 """
 
 from __future__ import annotations
@@ -17,132 +19,231 @@ import asyncio
 import os
 import random
 import statistics
+import sys
 import tempfile
 import time
-from itertools import cycle, islice
+from collections import defaultdict
+from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+import hiredis
 import uvloop
 
 import quorate.aio
-from benchmarks.shared.local_nodes import Nodes, cpu_s, running, say
+from benchmarks.shared.local_nodes import Nodes, cpu_s, running, say, say_table
 
-IN_FLIGHT = 64
+CONNECTIONS = 64
 KEYS = 2_048
-VALUE_BYTES = 100
-LOADS = {"pipelined": (16, 0.0), "peak": (1, 0.0), "half": (1, 0.5), "tenth": (1, 0.1)}
-"""The requests in flight on each connection, and the share of the peak rate to send (0 for no limit)."""
-BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "r=1": {"r": 1}, "conflicts=none": {"conflicts": "none"}}
-CASES = (("SET", "default"), ("GET", "default"), ("GET", "r=1"), ("SET", "conflicts=none"), ("GET", "conflicts=none"))
+RATES = (100, 300, 1_000, 3_000, 10_000)
+SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_000, 10_000
+LARGE_RATE = 1_000
+"""The rate at which large values are compared with small ones."""
+SETTLES_S = 0.15
+"""A pause before each turn, in which the nodes finish the last one and accept the new connections."""
+ERROR_MAX = 0.3
+BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "conflicts=none": {"conflicts": "none"}}
+SHARES_OF_PEAK = {"a tenth": 0.1, "half": 0.5}
+
+
+class Workload(NamedTuple):
+    bucket: str
+    writes: float
+    """The share of SETs. The other requests are GETs."""
+    value_bytes: int = SMALL_BYTES
+
+    @property
+    def bucket_name(self) -> str:
+        return f"{self.bucket.replace('=', '-')}-{self.value_bytes}"
+
+
+class Point(NamedTuple):
+    """The requests a second that were served, and the cores that the nodes used for them."""
+
+    rate: float
+    cores: float
+
+
+Points = dict[tuple[Workload, int | str], Point]
+"""Results by workload and load. A load is a rate, "peak", or a key of `SHARES_OF_PEAK`."""
+COLUMNS = [Workload(bucket, writes) for bucket in BUCKETS for writes in (1, 0)]
+MIXES = [Workload(bucket, 0.5, size) for bucket in BUCKETS for size in (SMALL_BYTES, MEDIUM_BYTES)]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=4)
-    parser.add_argument("--seconds", type=float, default=3)
-    parser.add_argument("--keys", type=int, default=150_000)
+    parser.add_argument("--rounds", type=int, default=3, help="turns of each case")
+    parser.add_argument("--seconds", type=float, default=1.5, help="duration of a turn")
+    parser.add_argument("--keys", type=int, default=50_000, help="keys for disk and memory; 0 skips that part")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-capacity-") as folder:
         with running(Path(folder) / "three", 3) as nodes:
-            say(f"resident without data: {max(resident_mib(nodes, number) for number in (1, 2, 3)):.0f} MiB")
-            uvloop.run(requests(nodes, options.rounds, options.seconds))
-        for value_bytes in (100, 1_000):
-            with running(Path(folder) / str(value_bytes), 1) as nodes:
-                empty_mib = resident_mib(nodes, 1)
-                uvloop.run(fill(nodes, options.keys, value_bytes))
-                full_mib = resident_mib(nodes, 1)
-                nodes.stop(1)
-                stored = sum(file.stat().st_size for file in nodes.plan.path.rglob("*.sst"))
-            say(
-                f"{options.keys} values of {value_bytes} bytes: {stored / options.keys:.0f} bytes on disk and "
-                f"{(full_mib - empty_mib) * 2**20 / options.keys:.0f} in memory per key; resident {full_mib:.0f} MiB"
-            )
+            say(f"An empty node uses {resident_mib(nodes):.0f} MiB of memory.")
+            points = uvloop.run(measure_all(nodes, options.rounds, options.seconds))
+        report_cores(points)
+        worst_error = check_formula(points)
+        for value_bytes in (SMALL_BYTES, MEDIUM_BYTES) if options.keys else ():
+            report_key_size(Path(folder) / str(value_bytes), options.keys, value_bytes)
+    if worst_error > ERROR_MAX:
+        raise SystemExit(f"A prediction is off by {worst_error:.0%}, and the limit is {ERROR_MAX:.0%}.")
 
 
-async def requests(nodes: Nodes, rounds: int, seconds: float) -> None:
-    async with quorate.aio.connect(nodes.address(), timeout_ms=10_000) as db:
-        for kind, settings in BUCKETS.items():
-            bucket = db.bucket(bucket_name(kind))
-            await bucket.configure(n=3, **settings)
-            await asyncio.gather(*(bucket.put(str(key), os.urandom(VALUE_BYTES)) for key in range(KEYS)))
-    found: dict[tuple[str, str, str], list[tuple[float, float, int]]] = {}
+# --- the formula ---
+
+
+def predict_cores(points: Points, mix: Workload, rate: float) -> float:
+    """Interpolate both columns at the total rate, weight them by their shares, and add the cost of the megabytes."""
+    megabytes = rate * mix.value_bytes / 1e6
+    columns = {Workload(mix.bucket, 1): mix.writes, Workload(mix.bucket, 0): 1 - mix.writes}
+    return sum(
+        share * (interpolate(curve_of(points, column), rate) + megabytes * cores_per_megabyte(points, column))
+        for column, share in columns.items()
+    )
+
+
+def curve_of(points: Points, column: Workload) -> list[Point]:
+    """Return a column of the table: the rates that are below its peak, and the peak."""
+    peak = points[column, "peak"]
+    return [*(Point(rate, points[column, rate].cores) for rate in RATES if rate < peak.rate), peak]
+
+
+def interpolate(curve: list[Point], rate: float) -> float:
+    for low, high in pairwise(curve):
+        if rate <= high.rate:
+            return low.cores + (high.cores - low.cores) * (rate - low.rate) / (high.rate - low.rate)
+    return curve[-1].cores
+
+
+def cores_per_megabyte(points: Points, column: Workload) -> float:
+    extra_cores = points[column._replace(value_bytes=LARGE_BYTES), LARGE_RATE].cores - points[column, LARGE_RATE].cores
+    return max(0, extra_cores) / (LARGE_RATE * (LARGE_BYTES - SMALL_BYTES) / 1e6)
+
+
+def report_cores(points: Points) -> None:
+    curves = [dict(curve_of(points, column)) for column in COLUMNS]
+    rows = [[f"{rate:,}", *(f"{curve[rate]:.2f}" if rate in curve else "" for curve in curves)] for rate in RATES]
+    peaks = [points[column, "peak"] for column in COLUMNS]
+    rows.append(["the peak", *(f"{peak.cores:.2f} at {round(peak.rate, -2):,.0f}" for peak in peaks)])
+    rows.append(["for each MB a second, add", *(f"{cores_per_megabyte(points, one):.3f}" for one in COLUMNS)])
+    say_table(["requests a second", "`SET`", "`GET`", "`SET`, `conflicts=none`", "`GET`, `conflicts=none`"], rows)
+
+
+def check_formula(points: Points) -> float:
+    """Print the predictions beside the measurements, and return the largest relative error."""
+    rows, errors = [], []
+    for mix in MIXES:
+        for load in SHARES_OF_PEAK:
+            rate, cores = points[mix, load]
+            predicted = predict_cores(points, mix, rate)
+            errors.append(predicted / cores - 1)
+            figures = [f"{rate:,.0f}", f"{cores:.2f}", f"{predicted:.2f}", f"{errors[-1]:+.0%}"]
+            rows.append([mix.bucket, f"{mix.value_bytes:,}", f"{load} of {points[mix, 'peak'].rate:,.0f}", *figures])
+    say_table(["bucket", "bytes", "load", "requests a second", "cores", "predicted", "error"], rows)
+    return max(map(abs, errors))
+
+
+# --- processor time ---
+
+
+async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
+    turns: dict[tuple[Workload, int | str], list[Point]] = defaultdict(list)
+
+    async def take_turn(workload: Workload, load: int | str, rate: float) -> float:
+        turns[workload, load].append(point := await measure(nodes, workload, rate, seconds))
+        return point.rate
+
+    for mix in MIXES:
+        await fill(nodes, mix, KEYS)
     for _ in range(rounds):
-        for load, (depth, share) in LOADS.items():
-            for command, kind in CASES:
-                rate = share and share * found[command, kind, "peak"][-1][1]
-                result = await measure(nodes, command, bucket_name(kind).encode(), depth, rate, seconds)
-                found.setdefault((command, kind, load), []).append(result)
-    for (command, kind, load), results in found.items():
-        cpu_us, rates, errors = zip(*results, strict=True)
-        say(
-            f"{command} {kind:14} {load:9}: {statistics.median(rates):6.0f} per second, "
-            f"{statistics.median(cpu_us):.0f} µs each ({min(cpu_us):.0f} to {max(cpu_us):.0f}), {sum(errors)} errors"
-        )
+        for rate in RATES:
+            for column in COLUMNS:
+                await take_turn(column, rate, rate)
+        for column in COLUMNS:
+            await take_turn(column, "peak", 0)
+        for mix in MIXES:
+            peak_rate = await take_turn(mix, "peak", 0)
+            for load, share in reversed(SHARES_OF_PEAK.items()):
+                await take_turn(mix, load, share * peak_rate)
+    # Large values come last, and their gets first, because their compactions would disturb later turns.
+    for bucket in BUCKETS:
+        await fill(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
+    for column in sorted(COLUMNS * rounds, key=lambda one: one.writes):
+        await take_turn(column._replace(value_bytes=LARGE_BYTES), LARGE_RATE, LARGE_RATE)
+    return {case: Point(*map(statistics.median, zip(*found, strict=True))) for case, found in turns.items()}
 
 
-def bucket_name(kind: str) -> str:
-    return "capacity-" + kind.replace("=", "-")
+async def measure(nodes: Nodes, workload: Workload, rate: float, seconds: float) -> Point:
+    """Send `rate` requests a second, or with 0 as many as possible."""
+    value, done = os.urandom(workload.value_bytes), 0
 
-
-async def measure(
-    nodes: Nodes, command: str, bucket: bytes, depth: int, rate: float, seconds: float
-) -> tuple[float, float, int]:
-    """Return the processor time of all nodes per request in µs, the requests per second, and the errors."""
-    until = time.monotonic() + seconds
-    connections = IN_FLIGHT // depth
-    value = [os.urandom(VALUE_BYTES)] if command == "SET" else []
-    done = errors = 0
-
-    async def client(number: int) -> None:
-        nonlocal done, errors
-        host, _, port = nodes.address(1 + number % 3).rpartition(":")
-        reader, writer = await asyncio.open_connection(host, int(port))
+    async def client(number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal done
         # Each connection has its own keys, so writes do not compete.
-        names = [b"%b:%d" % (bucket, key) for key in range(number, KEYS, connections)]
-        commands = cycle([encoded(command.encode(), name, *value) for name in names])
-        due = time.monotonic()
-        while time.monotonic() < until:
+        keys = [workload.bucket_name.encode() + b":" + key_name(one) for one in range(number, KEYS, CONNECTIONS)]
+        replies, due_s = hiredis.Reader(), began_s
+        while time.monotonic() < ends_s:
             if rate:
-                due += random.expovariate(rate / connections)
-                await asyncio.sleep(min(due, until) - time.monotonic())
-            writer.write(b"".join(islice(commands, depth)))
-            for _ in range(depth):
-                line = await reader.readuntil(b"\r\n")
-                if line == b"$%d\r\n" % VALUE_BYTES:
-                    await reader.readexactly(VALUE_BYTES + 2)
-                elif line != b"+OK\r\n":
-                    errors += 1
-                    continue
-                done += 1
+                due_s += random.expovariate(rate / CONNECTIONS)
+                if due_s > ends_s:
+                    break
+                await asyncio.sleep(due_s - time.monotonic())
+            key = keys[done % len(keys)]
+            writer.write(
+                hiredis.pack_command((b"SET", key, value) if random.random() < workload.writes else (b"GET", key))
+            )
+            while (reply := replies.gets()) is False:
+                replies.feed(await reader.read(1 << 16) or sys.exit("a node has closed a connection"))
+            if not isinstance(reply, bytes):
+                raise SystemExit(f"a request for {key!r} failed: {reply}")
+            done += 1
+
+    streams = [await asyncio.open_connection(*nodes.address(1 + one % 3).split(":")) for one in range(CONNECTIONS)]
+    await asyncio.sleep(SETTLES_S)
+    before_s, began_s = used_s(nodes), time.monotonic()
+    ends_s = began_s + seconds
+    await asyncio.gather(asyncio.sleep(seconds), *(client(number, *pair) for number, pair in enumerate(streams)))
+    cpu, elapsed_s = used_s(nodes) - before_s, time.monotonic() - began_s
+    for _, writer in streams:
         writer.close()
-
-    before, began = used_s(nodes), time.monotonic()
-    await asyncio.gather(*(client(number) for number in range(connections)))
-    return (used_s(nodes) - before) / max(done, 1) * 1e6, done / (time.monotonic() - began), errors
+    return Point(done / elapsed_s, cpu / elapsed_s)
 
 
-def encoded(*words: bytes) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+def key_name(number: int) -> bytes:
+    return b"key-%012d" % number
 
 
-async def fill(nodes: Nodes, keys: int, value_bytes: int) -> None:
-    async with quorate.aio.connect(nodes.address()) as db:
-        bucket, left = db.bucket("capacity"), iter(range(keys))
+async def fill(nodes: Nodes, workload: Workload, keys: int) -> None:
+    async with quorate.aio.connect(nodes.address(), timeout_ms=10_000) as db:
+        bucket, left = db.bucket(workload.bucket_name), iter(range(keys))
+        if settings := BUCKETS[workload.bucket]:
+            await bucket.configure(**settings)
 
         async def worker() -> None:
             for number in left:
-                await bucket.put(b"key-%012d" % number, os.urandom(value_bytes))
+                await bucket.put(key_name(number), os.urandom(workload.value_bytes))
 
-        await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
+        await asyncio.gather(*(worker() for _ in range(CONNECTIONS)))
 
 
 def used_s(nodes: Nodes) -> float:
     return sum(cpu_s(nodes.pid(member.number)) for member in nodes.members)
 
 
-def resident_mib(nodes: Nodes, number: int) -> float:
-    pages = int(Path(f"/proc/{nodes.pid(number)}/statm").read_text().split()[1])
+# --- disk and memory ---
+
+
+def report_key_size(path: Path, keys: int, value_bytes: int) -> None:
+    with running(path, 1) as nodes:
+        empty_mib = resident_mib(nodes)
+        uvloop.run(fill(nodes, Workload("default", 1, value_bytes), keys))
+        memory_bytes = (resident_mib(nodes) - empty_mib) * 2**20 / keys
+        nodes.stop(1)
+        disk_bytes = sum(file.stat().st_size for file in path.rglob("*.sst")) / keys
+    say(f"A value of {value_bytes:,} bytes takes {disk_bytes:,.0f} bytes of disk and {memory_bytes:,.0f} of memory.")
+
+
+def resident_mib(nodes: Nodes) -> float:
+    pages = int(Path(f"/proc/{nodes.pid(1)}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 

@@ -57,7 +57,7 @@ Rounds = list[list[Requests]]
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--simulated", action="store_true")
+    parser.add_argument("--simulated", action="store_true", help="count calls and messages on simulated nodes")
     parser.add_argument("--sizes", help="numbers of nodes, separated by commas")
     parser.add_argument("--depth", type=int, default=64, help="keys that each node gets at a time")
     parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
@@ -129,11 +129,11 @@ def measure(size: int, depth: int, folder: Path) -> None:
         clients[-1].wait_connected()
         measured = list(cases(ring.owners, depth, rounds))
         warm_up([load for name, load in measured if name.startswith("SET")], folder, clients, nodes)
-        instructions.tell(nodes[:1], "instrumentation", "on")
+        instructions.send_to_callgrind(nodes[:1], "instrumentation", "on")
         for number, (name, load) in enumerate(measured, 1):
-            instructions.tell(nodes[:1], "zero")
+            instructions.send_to_callgrind(nodes[:1], "zero")
             run(load, clients, nodes)
-            instructions.tell(nodes[:1], "dump")
+            instructions.send_to_callgrind(nodes[:1], "dump")
             count = instructions.total(folder / f"n1.profile.{number}") / (depth * rounds)
             say(f"{size:3} nodes  {name:14} {count:9,.0f} instructions")
 

@@ -7,6 +7,8 @@ latency and the nodes' processor time for each command, then the p99 of GET on o
 change, then a push and a pop of a 1 KB job in an empty queue and in a long one, and the time from a push at one node
 until a worker that is blocked at another has the job. `--profile` shows where the processor time of the queues goes,
 and needs `perf`.
+
+It checks the claim of docs/internals/pages.md that a command costs only what it touches.
 """
 
 from __future__ import annotations
@@ -187,10 +189,10 @@ def wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--members", type=int, default=1_000_000)
-    parser.add_argument("--jobs", type=int, default=500_000)
-    parser.add_argument("--seconds", type=float, default=1.0, help="for each command and size")
-    parser.add_argument("--profile", action="store_true")
+    parser.add_argument("--members", type=int, default=1_000_000, help="members of each large collection")
+    parser.add_argument("--jobs", type=int, default=500_000, help="jobs in the long queue")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration for each command and size")
+    parser.add_argument("--profile", action="store_true", help="show where the processor time goes; needs perf")
     options = parser.parse_args()
     sizes = (SMALL, options.members)
     with (

@@ -97,7 +97,7 @@ def main() -> int:
     other = parser.add_mutually_exclusive_group()
     other.add_argument("--last", action="store_true", help=f"compare with the last release instead of {BASELINE}")
     other.add_argument("--release", type=Path, help="compare with this compiled checkout, which has its .venv")
-    parser.add_argument("--requests", type=int, default=256, help="of each kind")
+    parser.add_argument("--requests", type=int, default=256, help="requests of each kind")
     parser.add_argument("--only", help="kinds of requests, separated by commas")
     parser.add_argument("--keep", type=Path, help="a new folder for the profiles and logs")
     options = parser.parse_args()
@@ -162,11 +162,11 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
         clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in cases}
         replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in cases.items()}
-        tell(nodes, "instrumentation", "on")
+        send_to_callgrind(nodes, "instrumentation", "on")
         for number, (name, case) in enumerate(cases.items(), 1):
-            tell(nodes, "zero")
+            send_to_callgrind(nodes, "zero")
             clients[name].run(case, replies[name], rounds, nodes)
-            tell(nodes, "dump")
+            send_to_callgrind(nodes, "dump")
             counts[name] = sum(total(folder / f"{node}.profile.{number}") for node in NODES) / (rounds * KEYS)
     return counts
 
@@ -229,14 +229,14 @@ def wait_ready(process: subprocess.Popen[bytes], folder: Path) -> None:
         raise SystemExit(f"a node did not start:\n{(folder / 'log').read_text()[-2000:]}")
 
 
-def tell(nodes: list[subprocess.Popen[bytes]], *command: str) -> None:
+def send_to_callgrind(nodes: list[subprocess.Popen[bytes]], *command: str) -> None:
     """Give callgrind a command in each node."""
 
-    def tell_one(node: subprocess.Popen[bytes]) -> None:
+    def send_to_one(node: subprocess.Popen[bytes]) -> None:
         subprocess.run(["vgdb", f"--pid={node.pid}", *command], capture_output=True, check=True, timeout=WAIT_S)
 
     with ThreadPoolExecutor() as pool:
-        list(pool.map(tell_one, nodes))
+        list(pool.map(send_to_one, nodes))
 
 
 def total(profile: Path) -> int:

@@ -30,12 +30,12 @@ Rounds = dict[str, Phases]
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", help="a command to run instead of the bare store; prints the same JSON lines")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=10)
-    parser.add_argument("--concurrency", type=int, default=64)
-    parser.add_argument("--value-bytes", type=int, default=1000)
-    parser.add_argument("--keys", type=int, default=20_000)
-    parser.add_argument("--engine", default="rocksdb")
+    parser.add_argument("--rounds", type=int, default=5, help="turns of each store")
+    parser.add_argument("--seconds", type=float, default=10, help="duration of puts, and of gets")
+    parser.add_argument("--concurrency", type=int, default=64, help="requests in flight")
+    parser.add_argument("--value-bytes", type=int, default=1000, help="size of each value")
+    parser.add_argument("--keys", type=int, default=20_000, help="number of keys")
+    parser.add_argument("--engine", default="rocksdb", help="rocksdb or memory")
     options = parser.parse_args()
     ours: Rounds = {}
     theirs: Rounds = {}

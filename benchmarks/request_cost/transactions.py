@@ -13,28 +13,25 @@ With `--syncs`, a second cluster with `sync_transactions=false` takes turns with
 With `--release`, it compares commands on single keys of a `conflicts=none` bucket with those of another release, which
 is installed for that Python. These clients send 16 commands at a time, so that the nodes limit the rate.
 
-`--profile` adds a round that shows where the processor time goes. It needs `perf`.
+It backs the default of `sync_transactions`, and the design in docs/internals/transactions.md.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import socket
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import NamedTuple
 
 import hiredis
 
-from benchmarks.shared.local_nodes import cpu_s, free_base_port, say
+from benchmarks.shared.installed_cluster import installed_cluster
+from benchmarks.shared.local_nodes import cpu_s, say
 from benchmarks.shared.node_profile import profile
 from quorate.client.wire.protocol import encode
 
@@ -43,7 +40,7 @@ KEYS_PER_CLIENT = 50
 PIPELINE = 16
 
 Request = Callable[[int, int], list[bytes]]
-"""(client, turn) → its commands."""
+"""Returns the commands that a client sends in a turn."""
 
 
 class Cluster(NamedTuple):
@@ -54,7 +51,7 @@ class Cluster(NamedTuple):
 class Figures(NamedTuple):
     rate: float
     cpu_us: float
-    """Of all nodes, for each request."""
+    """The processor time of all nodes for each request."""
     errors: int
     done: int
 
@@ -101,23 +98,9 @@ SINGLE_KEYS = {
 
 @contextmanager
 def cluster_of(python: str) -> Iterator[Cluster]:
-    """Each release creates its own cluster, so it has its own formats."""
-    quorate = [python, "-m", "quorate.cli.main"]
-    with tempfile.TemporaryDirectory() as folder:
-        up = [*quorate, "up", "--json", f"--port={free_base_port()}", f"--data={folder}/data"]
-        with subprocess.Popen(up, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
-            try:
-                assert process.stdout is not None
-                ready = next((one for one in map(json.loads, process.stdout) if one["event"] == "ready"), None)
-                if ready is None:
-                    raise SystemExit(f"the cluster of {python} did not start")
-                addresses = list(ready["nodes"].values())
-                settings = ["bucket", "set", "t", "conflicts=none", f"--node={addresses[0]}"]
-                subprocess.run([*quorate, *settings], capture_output=True, check=True)
-                tasks = Path(f"/proc/{process.pid}/task").glob("*/children")
-                yield Cluster(addresses, [int(pid) for task in tasks for pid in task.read_text().split()])
-            finally:
-                process.terminate()
+    with installed_cluster(python) as cluster:
+        cluster.command("bucket", "set", "t", "conflicts=none")
+        yield Cluster(cluster.addresses, cluster.pids)
 
 
 async def run_client(address: str, request: Request, client: int, ends_s: float) -> tuple[int, int]:
@@ -219,11 +202,11 @@ def compare_releases(python: str, rounds: int, seconds: float, profiles: bool) -
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int)
-    parser.add_argument("--seconds", type=float, help="of each workload in each round")
-    parser.add_argument("--release", metavar="PYTHON")
-    parser.add_argument("--syncs", action="store_true")
-    parser.add_argument("--profile", action="store_true")
+    parser.add_argument("--rounds", type=int, help="turns of each workload")
+    parser.add_argument("--seconds", type=float, help="duration of a turn")
+    parser.add_argument("--release", metavar="PYTHON", help="compare with the release that this interpreter has")
+    parser.add_argument("--syncs", action="store_true", help="compare with sync_transactions=false")
+    parser.add_argument("--profile", action="store_true", help="show where the processor time goes; needs perf")
     options = parser.parse_args()
     if options.release:
         compare_releases(options.release, options.rounds or 10, options.seconds or 1, options.profile)

@@ -1,1 +1,1 @@
-"""Clusters, load generators and profilers that several benchmarks use."""
+"""Clusters, load generators and a profiler that several benchmarks use."""

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -78,7 +78,7 @@ class Nodes:
     def resume(self, number: int) -> None:
         self._processes[number].send_signal(signal.SIGCONT)
 
-    def crawl(self, number: int, seconds: float, run_ms: float, stop_ms: float) -> None:
+    def slow_down(self, number: int, seconds: float, run_ms: float, stop_ms: float) -> None:
         """Let a node run `run_ms` of every `run_ms + stop_ms`, for `seconds`."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
@@ -130,7 +130,7 @@ class Nodes:
 
 
 def free_base_port(nodes: int = 3) -> int:
-    """A base port whose client, HTTP and peer ports for `nodes` nodes are free now."""
+    """Return a base port whose client, HTTP and peer ports for `nodes` nodes are free now."""
     for base in range(FIRST_PORT, min(FIRST_PORT + 10_000, 65_000), 300):
         if all(is_free(base + offset + node) for offset in (0, 100, 200) for node in range(1, nodes + 1)):
             return base
@@ -186,8 +186,18 @@ def say(text: str) -> None:
     sys.stdout.flush()
 
 
+def check_target(what: str, measured: object, wanted: str, met: bool) -> None:
+    say(f"{'ok  ' if met else 'MISS'} {what}: {measured} (required: {wanted})")
+
+
+def say_table(headings: list[str], rows: Iterable[list[str]]) -> None:
+    """Print a table as Markdown."""
+    first, *others = ("| " + " | ".join(cells) + " |" for cells in (headings, *rows))
+    say("\n".join(["", first, "|---" * len(headings) + "|", *others, ""]))
+
+
 def wait_for_no_hints(nodes: Nodes, timeout_s: float, interval_s: float = 0.1) -> float:
-    """Seconds until no hints are left; infinite if that takes longer than `timeout_s`."""
+    """Return the seconds until no hints are left, or infinity if that takes longer than `timeout_s`."""
     began = time.monotonic()
     while (waited_s := time.monotonic() - began) < timeout_s:
         with suppress(QuorateError):

@@ -1,6 +1,7 @@
 // Command load puts the same load on Quorate, Redis Cluster, Cassandra or etcd, each through its usual Go client.
 //
-// A fixed number of workers each wait for an answer before they send the next request. It prints {"event":"begin"}
+// A fixed number of workers each wait for an answer before they send the next request. With -rate, requests are instead
+// due at random times, however long earlier ones take, and latency counts from the time due. It prints {"event":"begin"}
 // after the warm-up, and the figures at the end, with the field names of `quorate bench --json`.
 package main
 
@@ -13,10 +14,12 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
@@ -25,7 +28,9 @@ import (
 )
 
 const timeout = 10 * time.Second
+const inFlightMax = 4096
 
+var errNotSent = errors.New("not sent, because too many requests were in flight")
 var errWrongValue = errors.New("the key has no value of the right size")
 
 // store is one of the clients. A get returns the size of the value.
@@ -50,9 +55,10 @@ func main() {
 	log.SetFlags(0)
 	name := flag.String("store", "", "quorate, redis, redis-wait, cassandra or etcd")
 	addresses := flag.String("addresses", "", "host:port of the nodes, separated by commas")
-	phase := flag.String("phase", "put", "fill (write each key once), put or get")
+	phase := flag.String("phase", "put", "fill (write each key once), put, get, or mixed (half of each)")
 	prefix := flag.String("prefix", "bench:", "start of all keys")
 	workers := flag.Int("concurrency", 64, "requests in flight")
+	rate := flag.Float64("rate", 0, "requests a second; replaces -concurrency")
 	seconds := flag.Float64("seconds", 5, "duration")
 	warmUp := flag.Float64("warm-up", 1, "seconds before the measurement")
 	keys := flag.Int("keys", 20_000, "number of keys")
@@ -73,11 +79,18 @@ func main() {
 		}
 		return
 	}
-	bench.run(*phase, *prefix, *warmUp)
+	run := bench.run
+	if *rate > 0 {
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) // The schedule's thread holds one while it sleeps.
+		run = func(phase, prefix string, seconds float64) []recorded {
+			return []recorded{bench.runAtRate(phase, prefix, seconds, *rate)}
+		}
+	}
+	run(*phase, *prefix, *warmUp)
 	fmt.Println(`{"event":"begin"}`)
 	began := time.Now()
-	results := bench.run(*phase, *prefix, *seconds)
-	report(*phase, results, time.Since(began))
+	results := run(*phase, *prefix, *seconds)
+	report(*phase, results, time.Since(began), *rate > 0)
 }
 
 // fill writes each key once. It repeats what fails, as a new cluster may not be complete.
@@ -128,10 +141,52 @@ func (l load) run(phase, prefix string, seconds float64) []recorded {
 	return results
 }
 
+// runAtRate starts each request when it is due. The gaps are those of many independent users (a Poisson process).
+func (l load) runAtRate(phase, prefix string, seconds, rate float64) recorded {
+	result := recorded{make([]time.Duration, 0, int(1.1*seconds*rate)), map[string]int{}}
+	var lock sync.Mutex
+	record := func(latency time.Duration, err error) {
+		lock.Lock()
+		defer lock.Unlock()
+		if err != nil {
+			result.errors[err.Error()]++
+		} else {
+			result.latencies = append(result.latencies, latency)
+		}
+	}
+	var inFlight atomic.Int64
+	var all sync.WaitGroup
+	began := time.Now()
+	for at := 0.0; at < seconds; at += rand.ExpFloat64() / rate {
+		due := began.Add(time.Duration(at * float64(time.Second)))
+		sleepUntil(due)
+		if inFlight.Load() >= inFlightMax {
+			record(0, errNotSent)
+			continue
+		}
+		inFlight.Add(1)
+		all.Go(func() {
+			defer inFlight.Add(-1)
+			err := l.once(phase, key(prefix, rand.IntN(l.keys)))
+			record(time.Since(due), err)
+		})
+	}
+	all.Wait()
+	return result
+}
+
+// sleepUntil avoids time.Sleep, which can be a millisecond late.
+func sleepUntil(due time.Time) {
+	for left := time.Until(due); left > 0; left = time.Until(due) {
+		pause := syscall.NsecToTimespec(left.Nanoseconds())
+		_ = syscall.Nanosleep(&pause, nil) // The loop repeats an interrupted sleep.
+	}
+}
+
 func (l load) once(phase, key string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	if phase == "put" {
+	if phase == "put" || phase == "mixed" && rand.IntN(2) == 0 {
 		start := rand.IntN(1 << 20)
 		return l.put(ctx, key, l.noise[start:start+l.valueBytes])
 	}
@@ -144,7 +199,7 @@ func (l load) once(phase, key string) error {
 
 func key(prefix string, number int) string { return fmt.Sprintf("%suser%012d", prefix, number) }
 
-func report(phase string, results []recorded, took time.Duration) {
+func report(phase string, results []recorded, took time.Duration, withLatencies bool) {
 	var latencies []time.Duration
 	failed := map[string]int{}
 	for _, each := range results {
@@ -160,11 +215,14 @@ func report(phase string, results []recorded, took time.Duration) {
 		}
 		return float64(latencies[int(share*float64(len(latencies)-1))].Microseconds()) / 1000
 	}
-	err := json.NewEncoder(os.Stdout).Encode(map[string]any{
+	figures := map[string]any{
 		"phase": phase, "count": len(latencies), "ops_per_s": float64(len(latencies)) / took.Seconds(),
 		"p50_ms": percentile(0.5), "p99_ms": percentile(0.99), "p999_ms": percentile(0.999), "errors": failed,
-	})
-	if err != nil {
+	}
+	if withLatencies {
+		figures["latencies_ns"] = latencies
+	}
+	if err := json.NewEncoder(os.Stdout).Encode(figures); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -1,0 +1,86 @@
+"""A cluster of any installed release. It uses only the command line, so each release writes its own formats."""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from benchmarks.shared.local_nodes import free_base_port
+
+
+class InstalledCluster:
+    """Runs `quorate up` with the installation that belongs to `python`, until `stack` closes."""
+
+    def __init__(self, python: str, path: Path, stack: ExitStack, nodes: int, *options: str) -> None:
+        self.program = [python, "-m", "quorate.cli.main"]
+        self._path = path
+        self._stack = stack
+        self._port = free_base_port(nodes + 1)
+        self._pids: dict[str, int] = {}
+        self.addresses = [f"127.0.0.1:{self._port + number}" for number in range(1, nodes + 1)]
+        self._start("up", f"--data={path}", f"--port={self._port}", f"--nodes={nodes}", "--json", *options)
+
+    @property
+    def pids(self) -> list[int]:
+        return list(self._pids.values())
+
+    def command(self, *arguments: str) -> None:
+        command = [*self.program, *arguments, "--node", self.addresses[0], "--json"]
+        done = subprocess.run(command, capture_output=True, check=False)
+        if done.returncode:
+            raise SystemExit(f"`quorate {arguments[0]}` failed: {done.stderr.decode()}")
+
+    def start_candidate(self) -> str:
+        """Start one more node, which waits to join. Return its name."""
+        number = len(self.addresses) + 1
+        listen = [f"--client-listen=127.0.0.1:{self._port + number}", f"--peer-listen={self._peer_address(number)}"]
+        self.start_node(f"n{number}", "--join", self._peer_address(1), *listen, until="waiting")
+        return f"n{number}"
+
+    def start_node(self, name: str, *options: str, until: str = "ready") -> None:
+        files = ["--data", str(self._path / name), "--cluster", str(self._path / "cluster.json")]
+        self._pids[name] = self._start("start", "--name", name, "--attached", *files, *options, until=until)
+
+    def destroy_node(self, name: str) -> None:
+        """Kill a node that `quorate up` has started, and delete its data."""
+        exited = os.pidfd_open(self._pids[name])
+        os.kill(self._pids.pop(name), signal.SIGKILL)
+        select.select([exited], [], [])
+        os.close(exited)
+        shutil.rmtree(self._path / name)
+
+    def _peer_address(self, number: int) -> str:
+        return f"127.0.0.1:{self._port + 200 + number}"
+
+    def _start(self, *arguments: str, until: str = "ready") -> int:
+        """Start a process, wait until it reports the event `until`, and return its id."""
+        process = subprocess.Popen(
+            [*self.program, *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+        )
+        self._stack.callback(process.wait)
+        self._stack.callback(process.terminate)
+        assert process.stdout is not None
+        for event in map(json.loads, process.stdout):
+            if event["event"] == "node":
+                self._pids[event["name"]] = event["pid"]
+            if event["event"] == until:
+                # A pipe that nobody reads would fill up.
+                threading.Thread(target=process.stdout.read, daemon=True).start()
+                return process.pid
+        raise SystemExit(f"`quorate {arguments[0]}` has ended; see the logs in {self._path}")
+
+
+@contextmanager
+def installed_cluster(python: str, nodes: int = 3, *options: str) -> Iterator[InstalledCluster]:
+    """Run a new cluster in a temporary folder. `options` go to `quorate up`."""
+    with tempfile.TemporaryDirectory(prefix="quorate-benchmark-") as folder, ExitStack() as stack:
+        yield InstalledCluster(python, Path(folder) / "cluster", stack, nodes, *options)
