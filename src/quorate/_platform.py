@@ -160,7 +160,7 @@ def _shared_memory() -> Any:
     try:
         return __import__("_posixshmem")
     except ImportError:
-        raise OSError(errno.ENOSYS, "this Python has no shared memory") from None
+        raise OSError(errno.ENOSYS, "this build of Python does not support shared memory") from None
 
 
 def _shared_memory_name(path: Path) -> str:

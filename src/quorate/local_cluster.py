@@ -58,7 +58,7 @@ class _Cluster:
 
     def __init__(self, nodes: int | None, as_redis: bool, data: Folder | None) -> None:
         if nodes is not None and type(nodes) is not int:
-            raise CallerError(f"nodes must be a number of nodes, not {nodes!r}")
+            raise CallerError(f"nodes must be a whole number; got {nodes!r}")
         self.nodes: dict[str, Node] = {}
         """The nodes by name: n1, n2, …"""
         self.closed = False
@@ -161,7 +161,11 @@ class _Cluster:
                 with suppress(OSError):
                     chunk = self._channel.recv(65_536)
                 if not chunk:
-                    raise self._with_log(Unavailable, "the supervisor of this local cluster has ended or is stuck")
+                    raise self._with_log(
+                        Unavailable,
+                        "the process that supervises this local cluster has exited or does not respond. Start a new "
+                        "cluster",
+                    )
                 self._received += chunk
             line, _, self._received = self._received.partition(b"\n")
             reply = msgspec.json.decode(line, type=Reply)

@@ -42,7 +42,7 @@ def test_a_data_directory_of_another_node_or_cluster_is_refused(
     data = str(one.plan.data_path(one.members[0]))
     assert one.node(1).terminate() == 0
     assert "belongs to node n1, not to n2" in refused("--data", data, "--name", "n2")
-    assert "a node never changes its cluster" in refused("--data", data, "--cluster", str(two.plan.cluster_path))
+    assert "A node cannot change its cluster" in refused("--data", data, "--cluster", str(two.plan.cluster_path))
     with monkeypatch.context() as patch:
         patch.setitem(ENVIRONMENT, "QUORATE_SECRET", two.plan.cluster.secret)  # As it takes to join.
         joins = refused("--data", data, "--join", two.members[0].peer_address)

@@ -243,7 +243,7 @@ def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
         addresses = others if way == "join" else [*others, settings.peer_listen]
         async with started(Peer(1, both), Peer(2, both)):
             wait = Wait(tmp_path / "n9", msgspec.structs.replace(settings, **{way: addresses}))
-            line = await lines.until(f"refused by {', '.join(sorted(others))}: there is another cluster secret")
+            line = await lines.until(f"refused by {', '.join(sorted(others))}: the cluster secrets differ")
             assert "`quorate secret show --data DIR`" in line and wait.waiting.doing == line, "/readyz says the same"
             wait.stopping.set()
             assert await wait.result() is None
@@ -369,7 +369,7 @@ def test_an_unauthenticated_peer_cannot_keep_a_member_from_starting(
                     await check
             else:
                 await check
-                assert "an answer that nobody has proved" in caplog.text
+                assert "an unauthenticated reply" in caplog.text
 
     run(main())
 

@@ -306,7 +306,7 @@ def test_a_stop_waits_for_replies_and_not_for_idle_clients(node: Configured, tmp
                 found += data
     assert found == b"$%d\r\n%b\r\n" % (len(value), value)
     assert node.process.wait_until_gone() == 0
-    assert "did not take their replies" not in node.process.log()
+    assert "did not read their replies" not in node.process.log()
 
 
 def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Configured, tmp_path: Path) -> None:

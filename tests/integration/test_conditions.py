@@ -75,7 +75,7 @@ def test_buckets_with_conflicts_refuse_conditional_writes(play: Play) -> None:
     async def scenario(db: Any) -> None:
         with pytest.raises(CallerError, match="quorate bucket set carts conflicts=none"):
             await db.bucket("carts").put("alice", 1, if_absent=True)
-        with pytest.raises(CallerError, match="give one of"):
+        with pytest.raises(CallerError, match="give only one of"):
             await db.bucket("names").put("alice", 1, if_absent=True, if_present=True)
 
     play(scenario)

@@ -97,7 +97,7 @@ def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) 
             async with asyncio.timeout(WAIT_SECONDS):
                 assert await reader.read(100) == b""
             writer.close()
-            assert "no Quorate node" in await log.until("no TLS handshake with")
+            assert "not a Quorate node" in await log.until("no TLS handshake with")
 
     run(main())
 

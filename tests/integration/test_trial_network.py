@@ -177,7 +177,7 @@ def test_missing_machine_features_are_reported_as_a_reason_to_skip(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    with pytest.raises(Skipped, match="no program `ip`"), namespaces(2):
+    with pytest.raises(Skipped, match="`ip` is not installed"), namespaces(2):
         pass
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     with pytest.raises(Skipped, match="needs root"), namespaces(2):

@@ -68,5 +68,5 @@ def test_a_change_too_large_for_one_message_is_not_sent_as_edits() -> None:
 
 @pytest.mark.parametrize("edits", [((3, 2, b""),), ((0, 9, b""),), ((2, 3, b""), (1, 4, b""))])
 def test_edits_that_are_not_in_order_are_refused(edits: tuple[tuple[int, int, bytes], ...]) -> None:
-    with pytest.raises(PeerError, match="not in order"):
+    with pytest.raises(PeerError, match="out of order"):
         apply_edits(b"before", edits)

@@ -93,7 +93,7 @@ def test_after_the_previous_release_has_raised_the_level_old_cluster_files_still
         nodes.wait_ready(1, 2, 3)
         check_keys(nodes, node)
     assert len(nodes.ask("KV.STATUS")["members"][0]["report"]["connected_to"]) == 2
-    assert "decided twice" not in nodes.log(2)
+    assert "rings were decided" not in nodes.log(2)
 
 
 @pytest.mark.parametrize("options", [("--nodes", 2, "--engine", "memory"), ("--nodes", 1, "--workers", 2)], ids=str)

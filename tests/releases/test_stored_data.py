@@ -79,7 +79,7 @@ def test_data_of_each_release_opens_after_a_full_cluster_stop(nodes, origin):
     nodes.stop(2, kill=True)
     contents.check(nodes, client=release, node=3)
     contents.check_changes(nodes)
-    assert not any("decided twice" in nodes.log(node) for node in (1, 2, 3, 4))
+    assert not any("rings were decided" in nodes.log(node) for node in (1, 2, 3, 4))
 
 
 def check_start_is_refused(nodes, node):

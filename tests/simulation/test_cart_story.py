@@ -32,7 +32,7 @@ def test_a_shopping_cart_keeps_all_changes_through_the_scripted_faults() -> None
     assert "on disk: n1 n2 n3" in waiting, "nothing is collected while one replica is away"
     collected = told["All nodes have confirmed the delete, so the tombstone is gone."]
     assert "on disk: -" in collected
-    assert "deleted data was forgotten without it in 1 of " in output
+    assert "tombstones were removed while it was offline. 1 of " in output
     restored = told["n3 is restored from the old copy. The cart stays empty."]
     assert "cart: empty" in restored and "on disk: -" in restored
     assert output.splitlines()[-1] == "Nothing was lost, and nothing came back."

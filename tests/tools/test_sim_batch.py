@@ -42,12 +42,12 @@ def test_a_process_that_dies_fails_only_its_own_task() -> None:
 def test_an_endless_task_is_stopped() -> None:
     with Workers(work, 1, limit_s=10.0) as workers:  # The limit includes the start of a process.
         first, second = workers.results([99, 1])
-    assert isinstance(first, WorkerLost) and "took longer than 10 s" in str(first)
+    assert isinstance(first, WorkerLost) and "time limit of 10 s" in str(first)
     assert not isinstance(second, WorkerLost)
 
 
 def test_processes_that_never_start_end_the_batch() -> None:
-    with Workers(work, 1, limit_s=LIMIT_S) as workers, pytest.raises(WorkerLost, match="in a row have ended"):
+    with Workers(work, 1, limit_s=LIMIT_S) as workers, pytest.raises(WorkerLost, match="in a row have died"):
         for number, result in enumerate(workers.results([13] * 100)):
             assert isinstance(result, WorkerLost) and number < LOST_IN_A_ROW_MAX
 

@@ -168,7 +168,7 @@ def test_runs_with_too_little_activity_are_flagged(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(sim_batch, "run_batch", batch)
     result = invoke("--seed", "0", "--runs", "100")
     assert result.return_value == 0
-    assert "seed 0 shows nothing: only 1 operations were acknowledged" in result.output
+    assert "seed 0 proves nothing: only 1 operations were acknowledged" in result.output
     assert "not reached in 100 runs" in result.output and "a hint goes home" in result.output
 
 

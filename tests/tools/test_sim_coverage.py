@@ -49,7 +49,7 @@ def summary_of(*outcomes: Outcome, options: SimOptions = OPTIONS) -> Summary:
     ("operations", "faults", "reached", "reason"),
     [
         ({"get ok": OPERATIONS_MIN - 1, "put unknown": 99}, None, None, "only 49 operations were acknowledged"),
-        (None, {"heal": 1, "kill withheld": 9}, None, "no fault happened"),
+        (None, {"heal": 1, "kill withheld": 9}, None, "no fault was injected"),
         (
             None,
             None,

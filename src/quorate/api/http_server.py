@@ -313,6 +313,6 @@ def _take_header(call: Call, parameter: Parameter) -> None:
     """Convert a header, if it is present, into an option. Raises `CallerError` if it is invalid or repeated."""
     found = call.request.headers.getall(parameter.name, ())
     if len(found) > 1 and parameter.name not in ("If-Match", "If-None-Match"):
-        raise CallerError(f"the header {parameter.name} is given twice")
+        raise CallerError(f"the header {parameter.name} is given twice. Send it once")
     if found:
         call.options[parameter.name] = parameter.convert(", ".join(found).encode("utf-8", "surrogateescape"))

@@ -67,7 +67,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "backup": ("recovery.backup", "Back up the running cluster, and list and verify backups."),
         "restore": ("recovery.restore", "Load a backup into a cluster."),
         "repair": ("recovery.maintenance", "Verify and compare all replicas, and repair differences."),
-        "compact": ("recovery.maintenance", "Give back the disk space of deleted and replaced values."),
+        "compact": ("recovery.maintenance", "Free the disk space of deleted and replaced values."),
         "detach": ("recovery.detach", "Turn copies of all nodes into a separate cluster."),
     },
     "Control access": {

@@ -562,7 +562,10 @@ class Bucket(Generic[Written, Read]):
                 await self._wait_for_other_nodes()
                 break
             if "becomes" not in found:
-                raise Unavailable("the change was taken back, by an operator or because a member is down")
+                raise Unavailable(
+                    "the change was aborted by an operator, or because a member is down. Check `quorate status`, and "
+                    "try again"
+                )
         return found
 
     async def _wait_for_other_nodes(self) -> None:

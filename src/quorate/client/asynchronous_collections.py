@@ -285,7 +285,7 @@ def _member(name: object) -> bytes:
         return name.encode("utf-8", "surrogateescape")
     if isinstance(name, bytes):
         return name
-    raise CallerError(f"fields and members are str or bytes, not {type(name).__name__}")
+    raise CallerError(f"fields and members must be str or bytes, not {type(name).__name__}")
 
 
 def _seconds_left(reply: int) -> int | None:
@@ -300,7 +300,7 @@ def _pairs_to_dict(convert: Callable[[bytes], Any], reply: list[bytes]) -> dict[
 
 def _check_amount(amount: Number) -> Number:
     if isinstance(amount, bool) or not isinstance(amount, int | float) or isnan(amount):
-        raise CallerError(f"give a number, not {amount!r}")
+        raise CallerError(f"the amount must be a number; got {amount!r}")
     return amount
 
 

@@ -142,7 +142,7 @@ def _text(value: object) -> bytes:
 async def ask_indexes(calls: Calls, action: str, bucket: bytes, *arguments: str) -> list[dict[str, Any]]:
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
     if not all(isinstance(argument, str) for argument in arguments):
-        raise CallerError("an index's name, field and type are strings")
+        raise CallerError("an index's name, field and type must be strings")
     return list((await _state(calls, "KV.INDEX", action, bucket, *map(_text, arguments))).get("indexes", ()))
 
 
@@ -219,7 +219,7 @@ class Changes:
 
 def changes_command(bucket: bytes, cursor: object, partial: bool) -> Command:
     if not isinstance(cursor, str):
-        raise CallerError(f"a cursor is a string; got a {type(cursor).__name__}")
+        raise CallerError(f"a cursor must be a string; got a {type(cursor).__name__}")
     return listing_command("KV.CHANGES", [bucket, *[b"PARTIAL"] * partial], _PAGE_CHANGES, cursor)
 
 

@@ -50,7 +50,7 @@ class Lock:
         """`bucket` must have no codec. Raises `CallerError` if `ttl` is invalid."""
         ttl = whole_seconds(ttl)
         if not isinstance(ttl, int) or not 1 <= ttl <= TTL_S_MAX:
-            raise CallerError(f"the ttl of a lock is a whole number of seconds from 1 to {TTL_S_MAX}; got {ttl!r}")
+            raise CallerError(f"the ttl of a lock must be a whole number of seconds from 1 to {TTL_S_MAX}; got {ttl!r}")
         self._bucket = bucket
         self._sleep = sleep
         self._name = name

@@ -74,7 +74,9 @@ class Transaction:
             return None
         count = len({*self._writes, *self._reads})
         if count > ISOLATED_KEYS_MAX:
-            raise CallerError(f"a transaction uses at most {ISOLATED_KEYS_MAX} keys; this one has {count}")
+            raise CallerError(
+                f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {count}; split it"
+            )
         clauses = [(b"IF", name, reply[0]) for name, reply in self._reads.items()] + list(self._writes.values())
         head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
         safety = Safety.ONCE if self._writes else Safety.READ

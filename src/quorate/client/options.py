@@ -49,7 +49,10 @@ def connection_options(
         scheme, login, hosts = _split_url(text)
         if scheme:
             if secure is not None and secure is not _USES_TLS[scheme]:
-                raise CallerError(f"{scheme}:// contradicts ssl={ssl!r} or the other addresses")
+                raise CallerError(
+                    f"{scheme}:// conflicts with ssl={ssl!r} or with the other addresses. Use TLS for all of them, or "
+                    "for none"
+                )
             secure = _USES_TLS[scheme]
         name, _, secret = login.partition(":")
         user = user or unquote(name)
@@ -75,7 +78,7 @@ def traced(calls: T, tracing: Any, with_keys: bool) -> T:
 def _split_url(text: object) -> tuple[str, str, list[str]]:
     """Return the scheme, "user:password" and the addresses. Only the hosts of a URL may omit their ports."""
     if not isinstance(text, str):
-        raise CallerError(f'an address is text, such as "127.0.0.1:7401"; got a {type(text).__name__}')
+        raise CallerError(f'an address must be text, such as "127.0.0.1:7401"; got a {type(text).__name__}')
     scheme, separator, rest = text.strip().partition("://")
     if not separator and "@" not in text:
         return "", "", text.split(",")

@@ -29,7 +29,7 @@ _MASKED_SECRET: Final = b'"**********"'
 def codec_of(codec: Codec | None, kind: Any, merge: Callable[[Any, Any], Any] | None) -> Codec | None:
     """Combine the arguments of `Client.bucket` into one codec. Raises `CallerError`."""
     if codec is not None and not (hasattr(codec, "encode") or hasattr(codec, "decode")):
-        raise CallerError("a codec has the methods encode and decode. For a typed bucket, write type=…")
+        raise CallerError("a codec must have the methods encode and decode. For a typed bucket, write type=…")
     if kind is not None:
         if codec is not None:
             raise CallerError("give a bucket a type or a codec, not both")
@@ -38,7 +38,7 @@ def codec_of(codec: Codec | None, kind: Any, merge: Callable[[Any, Any], Any] | 
         except (TypeError, NameError) as error:
             raise CallerError(f"{kind!r} cannot be the type of a bucket: {error}") from None
     if merge is not None and not callable(merge):
-        raise CallerError(f"merge is a function that combines two values; got a {type(merge).__name__}")
+        raise CallerError(f"merge must be a function that combines two values; got a {type(merge).__name__}")
     return codec if merge is None else Merging(codec, merge)
 
 
@@ -116,7 +116,7 @@ class TypedCodec:
         meaning = self._reencode(data)
         if not self._add(fields, new, meaning):
             if self._reencode(data) != meaning:
-                raise refusal(fields[0].path, "a validator changes the value at each read")
+                raise refusal(fields[0].path, "a validator of this type changes the value on every read")
             # A field that changes the value is known under another name, and would undo the update.
             fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
         check_agreement(fields)

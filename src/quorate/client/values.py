@@ -70,7 +70,9 @@ def encode_value(value: Any, content_type: str | None, codec: Codec | None) -> t
         )
     chosen = implied if content_type is None else content_type
     if not (chosen.isascii() and (not chosen or chosen.isprintable()) and len(chosen) <= CONTENT_TYPE_BYTES_MAX):
-        raise CallerError(f"a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters: {chosen!r}")
+        raise CallerError(
+            f"a content type can have at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters; got {chosen!r}"
+        )
     return data, chosen
 
 
@@ -127,7 +129,9 @@ def _check_names(value: Any) -> None:
         if isinstance(container, dict):
             for name in container:
                 if not isinstance(name, str):
-                    raise CallerError(f"the keys of a JSON object are text; {name!r} is of type {type(name).__name__}")
+                    raise CallerError(
+                        f"the keys of a JSON object must be text; {name!r} is of type {type(name).__name__}"
+                    )
             container = container.values()  # noqa: PLW2901
         elif not isinstance(container, list | tuple):
             continue

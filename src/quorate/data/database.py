@@ -60,7 +60,7 @@ class Database:
         """Raise `TransactionTooLarge` if a transaction may not use this many keys."""
         if count > self.transaction_keys_max:
             raise TransactionTooLarge(
-                f"a script or transaction uses at most {self.transaction_keys_max} keys, so nothing was changed. "
+                f"a script or transaction can use at most {self.transaction_keys_max} keys, so nothing was changed. "
                 "Split it, or raise transaction_keys_max"
             )
 

@@ -55,7 +55,7 @@ Operation = Coroutine[Any, Any, T]
 _ELEMENT_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
 _BEHIND: Final = Failure(
-    "unavailable", "the replicas that answered have missed writes of this key, so nothing was moved; try again"
+    "unavailable", "the replicas that answered are outdated for this key, so nothing was moved; try again"
 )
 
 

@@ -259,7 +259,7 @@ def of_value(value: RingValue) -> ClusterMetadata:
         raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
     ring = metadata.ring
     if (ring.cluster_id, ring.version, voters(ring)) != (value.cluster_id, value.version, value.voters):
-        raise PeerError("a received ring does not match its envelope")
+        raise PeerError("a received ring's contents do not match its header")
     sides = [side_of(ring)]
     if ring.transition is not None:
         sides += [ring.transition.before, ring.transition.after]

@@ -354,7 +354,7 @@ class CurrentRing(LocalRing):
                 try:
                     self.on_message(one.member, one.message, one.age_ms + now_ms - one.since_ms)
                 except PeerError as error:
-                    log.warning("a request that had waited for a newer ring is bad: %s", error)
+                    log.warning("a request that waited for a newer ring is invalid: %s", error)
 
 
 def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:

@@ -115,7 +115,9 @@ def _matching_hash(
 
 def check_password(password: str) -> None:
     if len(password) < PASSWORD_LENGTH_MIN or len(password.encode()) > PASSWORD_BYTES_MAX:
-        raise CallerError(f"a password has at least {PASSWORD_LENGTH_MIN} characters; this one has {len(password)}")
+        raise CallerError(
+            f"a password must have at least {PASSWORD_LENGTH_MIN} characters; this one has {len(password)}"
+        )
 
 
 def changed_users(users: Users, name: str, change: UserChange, password: PasswordHash | None) -> dict[str, User]:
@@ -182,7 +184,7 @@ def _patterns(patterns: Sequence[str]) -> list[str]:
         if pattern != ANY:
             check_bucket_name(pattern.removesuffix(ANY).encode())
         if ANY in pattern[:-1]:
-            raise CallerError(f"'{pattern}': only the last character may be a *, which stands for any ending")
+            raise CallerError(f"invalid bucket pattern '{pattern}': * is allowed only at the end")
     return found
 
 

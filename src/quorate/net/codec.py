@@ -53,7 +53,7 @@ class Codec:
             return messages
         except (ValueError, RecursionError) as error:
             # ValueError is the base of msgspec's errors and of UnicodeDecodeError.
-            raise PeerError(f"a frame holds no valid messages: {error}") from error
+            raise PeerError(f"a peer sent a frame without valid messages: {error}") from error
 
     def decode_large(self, body: Body) -> Iterator[PeerMessage]:
         """Yield the messages in `body` one at a time. Raises `PeerError` at the first invalid one."""
@@ -61,7 +61,7 @@ class Codec:
             for one in self._split(body):
                 yield self._decode_one(one)
         except (ValueError, RecursionError) as error:
-            raise PeerError(f"a frame holds no valid messages: {error}") from error
+            raise PeerError(f"a peer sent a frame without valid messages: {error}") from error
 
     def weigh(self, message: Any) -> int:
         """Return an upper bound on the encoded size of `message`, in bytes."""

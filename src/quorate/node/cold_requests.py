@@ -51,7 +51,9 @@ from quorate.values.requests import AGE_MAX_MS, ForwardPut, PutRequest
 
 log: Final = logging.getLogger(__name__)
 
-DISK_IS_BUSY: Final = Failure("overloaded", "too many requests are waiting for this node's disk", [], 100)
+DISK_IS_BUSY: Final = Failure(
+    "overloaded", "too many requests are waiting for this node's disk; try again later", [], 100
+)
 _FORWARDS: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
 _READS: Final = frozenset({Read, HintedRead})
 _WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
@@ -146,7 +148,7 @@ class ColdRequests(Component):
         try:
             self._peers.dispatch.deliver(member, message, self._ports.clock.monotonic_ms() - sent_ms)
         except PeerError as error:
-            log.warning("a message of member %d was dropped: %s", member, error)
+            log.warning("dropped a message from member %d: %s", member, error)
 
     def _refuse(self, member: int, message: Any) -> None:
         """Report the overload to a coordinator. Other messages are dropped, and their senders repeat them."""

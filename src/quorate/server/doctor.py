@@ -207,7 +207,7 @@ def check_disk(path: Path) -> Finding:
     if free < FREE_FRACTION_WANTED:
         return Finding("disk", "warning", f"{text}. Keep {FREE_FRACTION_WANTED:.0%} free")
     if sync_ms > SYNC_MS_WANTED:
-        return Finding("disk", "warning", f"{text}. Each write with durability=fsync waits as long")
+        return Finding("disk", "warning", f"{text}. Each write with durability=fsync takes that long")
     return Finding("disk", "ok", text)
 
 

@@ -524,9 +524,9 @@ class NodeProcess:
         """Stop without retiring the directory, so that the operator can still have the withheld `buckets` handed
         over."""
         log.warning(
-            "this node was given up, and stops. It has handed over all its data except %s, where that could apply part"
-            " of a transaction. Those keys stay in %s. To hand them over regardless, start the node with"
-            " --accept-partial-transactions. Otherwise erase the directory",
+            "this node was removed as lost, and is stopping. It has handed over all its data except %s, where that "
+            "could apply part of a transaction. Those keys stay in %s. To hand them over regardless, start the node "
+            "with --accept-partial-transactions. Otherwise erase the directory",
             *(format_bucket_names(buckets), self.directory.path),
         )
         self._events.emit("withheld", buckets=[bucket.decode(errors="backslashreplace") for bucket in buckets])

@@ -102,7 +102,10 @@ class CheckedBench(Bench):
         floor = self._acknowledged.get(key, 0)
         found = newest(await self._bucket.get(key))
         if found < floor:
-            raise StaleRead(f"{key!r} has put {found}, but put {floor} was acknowledged before the get began")
+            raise StaleRead(
+                f"{key!r} returned the value of put {found}, but the later put {floor} was acknowledged before the "
+                "get began"
+            )
 
 
 def newest(got: Any) -> int:

@@ -161,4 +161,6 @@ class Bench:
 
     async def _get_any(self) -> None:
         if not await self._bucket.get(self._next_key()):
-            raise MissingValue("a key that was written has no value")
+            raise MissingValue(
+                "a key that the benchmark wrote has no value. Check that no other client deletes or expires its keys"
+            )

@@ -108,7 +108,7 @@ class YcsbBench(Bench):
         key = self._next_key()
         got = await self._bucket.get(key)
         if not got:
-            raise MissingValue("a key has no value; run the load phase")
+            raise MissingValue("a key has no value; run the load phase first")
         await self._bucket.put(key, self._modify_record(got), got.context)
 
     def _modify_record(self, got: Any) -> bytes:

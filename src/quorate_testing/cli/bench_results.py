@@ -53,7 +53,7 @@ def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None
     Needs matplotlib: pip install matplotlib.
     """
     if len(results) > RUNS_MAX:
-        raise click.UsageError(f"a chart shows at most {RUNS_MAX} runs")
+        raise click.UsageError(f"a chart can show at most {RUNS_MAX} runs; name fewer files")
     runs: dict[str, Results] = {}
     for path in results:
         runs[str(path) if path.stem in runs else path.stem] = read_results(path)

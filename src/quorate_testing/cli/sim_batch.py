@@ -162,14 +162,14 @@ def _show_pairs(summary: Summary) -> None:
 def _show_warnings(summary: Summary) -> None:
     """Warn about idle runs and unreached states, which make a passing batch weaker evidence."""
     for idle in summary.idle[:SEEDS_SHOWN]:
-        click.secho(f"seed {idle.seed} shows nothing: {idle.reason}", fg="yellow")
+        click.secho(f"seed {idle.seed} proves nothing: {idle.reason}", fg="yellow")
     if summary.idle_runs > SEEDS_SHOWN:
         click.secho(
             f"… and {summary.idle_runs - SEEDS_SHOWN} more runs that did too little to prove anything", fg="yellow"
         )
     if summary.unreached:
         what = "; ".join(summary.unreached)
-        click.secho(f"not reached in {summary.runs} runs ({LONG_BATCH_RUNS} should do): {what}", fg="red")
+        click.secho(f"not reached in {summary.runs} runs ({LONG_BATCH_RUNS} are usually enough): {what}", fg="red")
 
 
 def _show_verdict(summary: Summary) -> None:
@@ -177,7 +177,7 @@ def _show_verdict(summary: Summary) -> None:
         counted = ", ".join(f"{check_name(check)} {times}" for check, times in sorted(summary.violations.items()))
         click.echo(f"violations by check: {counted}")
         for failed in summary.failed[:VIOLATIONS_SHOWN] if summary.runs > 1 else ():
-            click.echo(f"  make it smaller: {failed.replay.replace(' --trace', ' --shrink')}")
+            click.echo(f"  to shrink it: {failed.replay.replace(' --trace', ' --shrink')}")
     if summary.twice:
         click.echo(f"each seed ran twice: {summary.different_runs or 'no'} seeds with a difference")
     failures = summary.runs - summary.passed

@@ -38,7 +38,7 @@ def _parse_list(text: str | None, known: tuple[str, ...], what: str) -> tuple[st
     parts = tuple(part.strip() for part in (text or "").split(",") if part.strip() and part.strip() != "none")
     unknown = [part for part in parts if part not in known]
     if unknown:
-        raise click.BadParameter(f"unknown {what} '{unknown[0]}'; there are: {', '.join(known)}")
+        raise click.BadParameter(f"unknown {what} '{unknown[0]}'; choose from: {', '.join(known)}")
     return parts
 
 
@@ -73,14 +73,14 @@ def _fault_names(_context: click.Context, _parameter: click.Parameter, text: str
 def _mutant(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
     name = ALIASES.get(name, name)
     if name and name not in mutants():
-        raise click.BadParameter(f"unknown mutant '{name}'; there are: {', '.join(mutants())}")
+        raise click.BadParameter(f"unknown mutant '{name}'; choose from: {', '.join(mutants())}")
     return name
 
 
 def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
         rows = [(one.name, one.bug, ", ".join(map(check_name, one.checks))) for one in mutants().values()]
-        show_table(("mutant", "bug", "checks that see it"), rows)
+        show_table(("mutant", "bug", "checks that detect it"), rows)
         context.exit()
 
 

@@ -57,7 +57,7 @@ def shrink_and_print(
     print_outcome(outcome, options)
     shrunk = _shrink_with_progress(outcome, options, jobs, runs_max)
     smallest = shrunk.outcome
-    rest = "" if shrunk.complete else "; --shrink-runs was reached, more may help"
+    rest = "" if shrunk.complete else "; --shrink-runs was reached, so a higher limit may shrink it further"
     click.echo(f"smallest of {shrunk.runs} runs: {_describe_size(shrunk.options, smallest)}{rest}")
     _print_events_around_failure(seed, shrunk.options, about, only)
     print_outcome(smallest, shrunk.options)
@@ -86,7 +86,7 @@ def _print_events_around_failure(seed: int, options: SimOptions, about: str, onl
         click.echo(f"{error}; the full transcript follows", err=True)
         run_with_transcript(seed, options, keep, "", only)
     click.echo(LEGEND)
-    click.echo(f"… of {told} lines, those around the first violation:")
+    click.echo(f"… showing the lines around the first violation, out of {told}:")
     for line in [*before, *after]:
         click.echo(line)
 

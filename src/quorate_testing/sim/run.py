@@ -355,7 +355,7 @@ class Simulation:
                 machine.node.transfers(found.append)
                 self.advance(3_000)
                 return found
-        return "no member runs"
+        return "no member is running"
 
     def _set_buckets(self) -> None:
         node = self.cluster.machines[1].node

@@ -184,7 +184,7 @@ class RealNode:
             async with asyncio.timeout(WAIT_S), self._news:
                 await self._news.wait_for(lambda: condition() or not self.running)
         except TimeoutError:
-            raise TrialError(f"{self.name} did not reach this state within {WAIT_S:g} s: {what}") from None
+            raise TrialError(f"{self.name} did not reach the expected state within {WAIT_S:g} s: {what}") from None
         if not condition():
             raise TrialError(f"{self.name} ended before it {what}:\n{self.log_end()}")
 

@@ -33,7 +33,7 @@ class CommandFailed(QuorateError):
 def command(*arguments: str) -> str:
     """Run a system command, and return its output. Raises `CommandFailed`."""
     if shutil.which(arguments[0]) is None:
-        raise CommandFailed(f"there is no program `{arguments[0]}` on this machine")
+        raise CommandFailed(f"the program `{arguments[0]}` is not installed; install it")
     try:
         done = subprocess.run(arguments, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False)
     except subprocess.TimeoutExpired:

@@ -176,7 +176,7 @@ async def restart(scene: FaultTarget) -> None:
         for victim in victims:
             code = await victim.terminate()
             if code:
-                raise TrialError(f"{victim.name} was told to stop and ended with {code}:\n{victim.log_end()}")
+                raise TrialError(f"{victim.name} was asked to stop, and exited with code {code}:\n{victim.log_end()}")
         scene.count("restart two" if len(victims) > 1 else "restart")
         await scene.load(0.0, 1.0)
         for victim in victims:
@@ -208,7 +208,7 @@ async def network(scene: FaultTarget) -> None:
         dropped += await net.heal()
         scene.end_cycle()
     if not dropped:
-        raise TrialError("the faults of the network dropped no packets, so the nft rules have no effect")
+        raise TrialError("the network faults dropped no packets, so the nft rules have no effect")
 
 
 async def _partition(scene: FaultTarget, net: Namespaces) -> None:

@@ -84,7 +84,7 @@ class RegisterLoad:
             try:
                 reply = await self._calls[0].execute(commands.get_command(bucket, key, None), bucket, None)
             except Unavailable as error:
-                raise TrialError(f"a read of {key!r} without conflicts failed after healing: {error}") from error
+                raise TrialError(f"a read of the conflicts=none key {key!r} failed after healing: {error}") from error
             self.registers.read(self.locate(bucket, key), _get_result(reply), invoked_us, self.now_us)
 
     async def close(self) -> None:

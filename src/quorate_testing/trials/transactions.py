@@ -169,7 +169,7 @@ class TransactionTrial:
         node = self._leaving = self._cluster.nodes[1 + self._rng.below(NODES)]
         await self._change("leave", node, lambda: not node.running)
         if code := await node.wait_ended():
-            raise TrialError(f"{node.name} has left with exit code {code}:\n{node.log_end()}")
+            raise TrialError(f"{node.name} left the cluster, but exited with code {code}:\n{node.log_end()}")
         del self._cluster.nodes[node.number]
         self.faults["leave"] += 1
 
@@ -197,7 +197,7 @@ class TransactionTrial:
                 return
             self.table.count("backups refused")
             if time.monotonic() > deadline:
-                raise TrialError(f"no backup succeeds: {output} {errors}")
+                raise TrialError(f"no backup succeeded: {output} {errors}")
             await asyncio.sleep(RETRY_S)
 
     async def _restore_all(self) -> None:

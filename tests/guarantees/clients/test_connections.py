@@ -269,7 +269,9 @@ def test_a_client_refuses_a_plain_redis_server_at_its_clusters_addresses(flavour
             ours.nodes[0].script = lambda arguments: b"-ERR unknown command '%b'\r\n" % arguments[0]
             ours.nodes[0].commands.clear()
             ours.revive(0)
-            await refused(db.bucket("b"), "does not show that it belongs to cluster .*: unknown command 'KV.CLUSTER'")
+            await refused(
+                db.bucket("b"), "could not confirm that the node belongs to cluster .*: unknown command 'KV.CLUSTER'"
+            )
             assert verbs(ours) == {b"KV.CLUSTER"}
 
     with FakeCluster(1) as ours:

@@ -93,7 +93,9 @@ def test_a_blocked_plan_gives_advice_before_it_starts() -> None:
     cluster.wait_to_join(6)
     text = "n2: not answering, and this change needs data from it. Start it first. If it is lost for good, "
     replace = MembershipChange("replace", "n2", by="n6")
-    assert cluster.plan(1, replace)["blocked"] == [f"{text}add --stopped to give up what only it has"]
+    assert cluster.plan(1, replace)["blocked"] == [
+        f"{text}add --stopped to accept the loss of data that no other node has"
+    ]
     way_out = "run `quorate replace n2 --by NEW --stopped` or `quorate leave n2 --stopped`"
     assert cluster.plan(1, MembershipChange("leave", "n3"))["blocked"] == [text + way_out]
     cluster.join(2)

@@ -113,5 +113,5 @@ def test_staleness_is_estimated_within_a_region(capfd: pytest.CaptureFixture[str
         "regions": {"us": behind(81.4), "ap": behind()},
     }
     print_staleness(document)
-    text = "This holds within eu. Other regions have a write after: us 81 ms. Not measured yet: ap."
+    text = "This holds within eu. Time until a write reaches other regions: us 81 ms. Not measured yet: ap."
     assert text in capfd.readouterr().out

@@ -59,7 +59,7 @@ def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: 
         (None, CLUSTER_ID, [b"\xff" * 9_999], NOT_SENT, "xff, not to"),
         (None, CLUSTER_ID, [None], NOT_SENT, "KV.CLUSTER"),
         (None, CLUSTER_ID, [LOST], NOT_SENT, "lost"),
-        (None, CLUSTER_ID, [hiredis.ReplyError("ERR unknown command 'KV.CLUSTER'")], NOT_SENT, "does not show"),
+        (None, CLUSTER_ID, [hiredis.ReplyError("ERR unknown command 'KV.CLUSTER'")], NOT_SENT, "could not confirm"),
         (None, CLUSTER_ID, [hiredis.ReplyError("OVERLOADED retry-after-ms=5")], NOT_SENT, "overloaded"),
         ("x", CLUSTER_ID, [b"OK", THEIRS], NOT_SENT, THEIRS.decode()),
         ("x", CLUSTER_ID, [b"OK", LOST], NOT_SENT, "lost"),

@@ -131,7 +131,7 @@ def test_a_ring_with_invalid_read_replicas_is_ignored() -> None:
     router: Router[Node] = Router(Node)
     before = staged(ring_of([1, 2]))
     joint = begin(before, "plan", Side(before.members, [7] * 16), [])
-    with pytest.raises(Unavailable, match="an owner that is not a member"):
+    with pytest.raises(Unavailable, match="owner is not a member"):
         learn(router, ["10.0.0.1:7401"], {"10.0.0.1:7401": next_stage(joint)})
 
 

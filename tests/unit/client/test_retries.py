@@ -118,9 +118,7 @@ def test_an_unknown_outcome_names_the_next_step() -> None:
     calls: Any = SimpleNamespace(execute=execute)
     finish(Set(calls, b"b", "k").add("x"))
     finish(Counter(calls, b"b", "k").increment(1))
-    for command, words in zip(
-        sent, (r"retry\(\) of this error repeats it", "read the key before you repeat it"), strict=True
-    ):
+    for command, words in zip(sent, (r"retry\(\) to repeat it", "read the key before you repeat it"), strict=True):
         _, operation = start(command)
         node, attempt_ms = asked(operation)
         with pytest.raises(OutcomeUnknown, match=words):

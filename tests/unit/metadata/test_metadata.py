@@ -57,7 +57,7 @@ def test_a_value_that_does_not_match_its_envelope_is_refused() -> None:
         changed(value, voters=(1, 2, 3)),
         changed(value, cluster_id="d" * 32),
     ):
-        with pytest.raises(PeerError, match="does not match its envelope"):
+        with pytest.raises(PeerError, match="do not match its header"):
             of_value(wrong)
 
 

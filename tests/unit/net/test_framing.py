@@ -249,7 +249,7 @@ def test_a_ping_is_encoded_as_an_empty_message_list() -> None:
 def test_malformed_frames_raise_a_peer_error_and_allocate_nothing(body: bytes) -> None:
     tracemalloc.start()
     try:
-        with pytest.raises(PeerError, match="no valid messages"):
+        with pytest.raises(PeerError, match="without valid messages"):
             CODEC.decode(body)
         peak = tracemalloc.get_traced_memory()[1]
     finally:

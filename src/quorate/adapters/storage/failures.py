@@ -83,7 +83,10 @@ def damaged_store(path: Path, reason: str) -> DamagedStore:
 
 def open_error(path: Path, error: Exception) -> StartupError:
     if is_lock(error):
-        return StartupError(f"the data directory {path} is in use by another process; stop that one or name another")
+        return StartupError(
+            f"the data directory {path} is in use by another process; stop that process, or use another --data "
+            "directory"
+        )
     if is_damage(error):
         return damaged_store(path, str(error))
     return StartupError(f"cannot open the store in {path}: {explain(error)}")

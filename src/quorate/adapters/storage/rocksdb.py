@@ -175,7 +175,7 @@ class RocksDbEngine:
         if self._closed:
             self._refuse()
         if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES) or 0) >= self._pinned_bytes_max:
-            raise Overloaded("open snapshots are using too much memory; retry when other exports have finished")
+            raise Overloaded("open snapshots are using too much memory; retry when the running exports have finished")
         try:
             pin = RocksDbPin(self._families[Space.DATA], self._read_failed, self.reads)
         except Exception as error:
@@ -297,7 +297,10 @@ class RocksDbEngine:
         self._closed = True
         self._getters = [_closed_getter(self._path)] * len(Space)
         if not (self._syncer.stop() and self.reads.stop()):
-            raise StorageError(f"the disk under {self._path} hangs; the store is left as after a crash")
+            raise StorageError(
+                f"the disk under {self._path} does not respond, so the store was not closed cleanly. The next start "
+                "recovers it as after a crash"
+            )
         reported, sequence = self._failure, self._sequence()
         failure = reported or self._flush_all()
         self._release()

@@ -67,7 +67,7 @@ def open_database(
     if torn:
         log.warning("the log in %s is damaged, and what was written after the damage is missing: %s", directory, torn)
     if cut:
-        log.warning("the end of the manifest in %s is missing, and so is what it does not mention any more", directory)
+        log.warning("the manifest in %s is truncated, so the files that its missing end listed are lost", directory)
     return database, cut or torn != ""
 
 
@@ -103,7 +103,11 @@ def _disarm_logs(directory: Path) -> None:
     """Fix log records at which RocksDB's reader would hang (see `rocksdb_logs`)."""
     for file in sorted([*directory.glob("*.log"), *directory.glob("MANIFEST-*")]):
         for offset in disarm_records(file):
-            log.warning("the type of the record at %d in %s was damaged; its checksum decides over it", offset, file)
+            log.warning(
+                "the log record at offset %d in %s has a damaged type; it is kept only if its checksum is valid",
+                offset,
+                file,
+            )
 
 
 def refuse_unknown_families(database: Path) -> None:

@@ -103,7 +103,10 @@ class RocksDbSpace:
         with self._as_storage_errors():
             needed_bytes = self._merged_bytes(SLICE_FREE_BYTES)
             if shutil.disk_usage(self._path).free < needed_bytes:
-                raise StorageError(f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}")
+                raise StorageError(
+                    f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}. Free some "
+                    "space, and try again"
+                )
             space, first, last = part
             family = self._families()[space]
             # A manual compaction first waits for a flush, without a time limit. So flush here, with a limit.
@@ -129,7 +132,7 @@ def compact_range(
     if families[Space.DATA].property_int_value(_ERRORS) != errors:
         # A flush raises the failed compaction's own error, unless RocksDB has already recovered from it.
         families[space].flush(False)
-        raise OSError("a merge of files has failed; RocksDB's file LOG has the cause")
+        raise OSError("a compaction has failed; the cause is in the file LOG in the store's directory")
 
 
 def size_or_zero(path: Path) -> int:
@@ -163,7 +166,9 @@ def flush_idle(family: Rdict) -> None:
     family.flush(False)
     while family.property_int_value("rocksdb.num-immutable-mem-table"):
         if time.monotonic() > deadline:
-            raise TimeoutError(f"the flush did not end within {IDLE_FLUSH_TIMEOUT_S:.0f} s")
+            raise TimeoutError(
+                f"writing the memtables to disk took longer than {IDLE_FLUSH_TIMEOUT_S:.0f} s. Check the disk"
+            )
         time.sleep(_INTERVAL_S)
         family.flush(False)
     # The memtables are empty by now, so this call only raises the error of the last flush, if there was one.

@@ -149,7 +149,7 @@ async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls
         link.write(handshake.start(link.channel) or b"")
         proof = handshake.receive(await link.frame())
         if not handshake.peer_cluster_id:
-            raise PeerError("that node is not a member of a cluster yet")
+            raise PeerError("that node has not joined a cluster yet. Name the peer address of a member")
         try:
             link.write(proof or b"")
             handshake.receive(await link.frame())

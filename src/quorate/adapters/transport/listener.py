@@ -76,7 +76,7 @@ class TlsListener:
                     accepted, address = await loop.sock_accept(listener)
                 except OSError as error:
                     if self._refusal_log.first("", str(error)):
-                        log.warning("cannot accept connections of other nodes: %s; trying again", error)
+                        log.warning("cannot accept connections from other nodes: %s; trying again", error)
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
                 if len(self._tls_handshakes) >= TLS_HANDSHAKES_MAX:
@@ -97,8 +97,8 @@ class TlsListener:
         except ssl.SSLError as error:
             if self._refusal_log.first(remote, str(error.reason)):
                 log.warning(
-                    "no TLS handshake with %s: %s. It is either no Quorate node, or one of the first release (data "
-                    "format 1), which cannot work beside this one: stop it, and start it with this version",
+                    "no TLS handshake with %s: %s. Either it is not a Quorate node, or it runs Quorate 0.1, which "
+                    "cannot work with this version. In that case, restart it with this version",
                     *(remote, error.reason or error),
                 )
         except OSError:

@@ -365,7 +365,7 @@ class TcpTransport:
         try:
             await self._listener.start(*split_address(self._bind_address))
         except CallerError as error:
-            raise StartupError(f"the peer address: {error}") from error
+            raise StartupError(f"invalid peer address: {error}") from error
         except OSError as error:
             raise bind_failure(self._bind_address, error) from error
 

@@ -62,7 +62,7 @@ async def large_request(session: Session, shape: Shape, target: str, body: bytes
     long_steps = session.database.long_steps
     size = await long_steps.run(estimate_json_size(body))
     if size.values > limits.REQUEST_VALUES_MAX or size.decoded_bytes > limits.REQUEST_DECODED_BYTES_MAX:
-        raise invalid("The request has too many values. Send fewer items in each request")
+        raise invalid("The request contains too many values. Send fewer items in each request")
     session.reserve(size.decoded_bytes)
     if size.values <= _FEW_VALUES and size.decoded_bytes - len(body) <= MIB:
         return small_request(shape, target, body)
@@ -153,7 +153,7 @@ def decompressed(encoding: str, body: bytes) -> bytes:
         if len(plain) > REQUEST_BYTES_MAX:
             raise _refusal(f"it has more than {REQUEST_BYTES_MAX} bytes")
         if not part.eof:
-            raise _refusal("it is cut short")
+            raise _refusal("it is truncated")
         body = part.unused_data
         if not body:
             return plain

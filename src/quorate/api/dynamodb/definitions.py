@@ -340,7 +340,10 @@ def _with_stream(table: Table, given: Document, now_ms: int) -> Table:
         return replace(table, streams=(*table.streams[:-1], replace(table.streams[-1], disabled_ms=now_ms)))
     kept = [stream for stream in table.streams if stream.is_kept(now_ms)]
     if len(kept) >= limits.STREAMS_MAX:
-        raise TableError("LimitExceededException", f"A table has at most {limits.STREAMS_MAX} streams in 24 hours")
+        raise TableError(
+            "LimitExceededException",
+            f"A table can have at most {limits.STREAMS_MAX} streams in 24 hours. Try again later",
+        )
     units = table.settings.get(THROUGHPUT, {}).get("WriteCapacityUnits", 1)
     created_ms = max([now_ms, *[stream.created_ms + 1 for stream in table.streams]])
     shards = min(-(-units // _UNITS_PER_SHARD), limits.SHARDS_MAX)

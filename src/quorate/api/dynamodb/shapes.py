@@ -94,7 +94,10 @@ def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
 
 
 def too_many_elements() -> TableError:
-    return invalid(f"A request has at most {REQUEST_ELEMENTS_MAX} keys, names, placeholders, conditions and updates")
+    return invalid(
+        f"A request can have at most {REQUEST_ELEMENTS_MAX} keys, names, placeholders, conditions and updates. Split "
+        "it into several"
+    )
 
 
 def violations(*errors: str) -> TableError:

@@ -50,7 +50,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
             piece = await content.readany()
             size += len(piece)
             if size > bytes_max:
-                raise _too_large(bytes_max, "this one goes on after that")
+                raise _too_large(bytes_max, "this one is longer")
             call.hold(len(piece))
             pieces.append(piece)
     except HttpProcessingError as error:
@@ -75,7 +75,9 @@ async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_
 
 
 def _too_large(bytes_max: int, what: str) -> Problem:
-    return Problem("too-large", f"a body has at most {bytes_max} bytes here; {what}", close=True, outcome="not done")
+    return Problem(
+        "too-large", f"the request body can have at most {bytes_max} bytes; {what}", close=True, outcome="not done"
+    )
 
 
 async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:

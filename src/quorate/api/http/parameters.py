@@ -78,7 +78,7 @@ def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:
         return values
     pairs = query.split("&", QUERY_PARAMETERS_MAX)
     if len(pairs) > QUERY_PARAMETERS_MAX:
-        raise CallerError(f"a query has at most {QUERY_PARAMETERS_MAX} parameters")
+        raise CallerError(f"a URL can have at most {QUERY_PARAMETERS_MAX} query parameters")
     for pair in pairs:
         if not pair:
             continue
@@ -89,7 +89,7 @@ def parse_query(query: str, known: Mapping[str, Parameter]) -> dict[str, Any]:
             there_are = ", ".join(known) or "none"
             raise CallerError(f"unknown parameter '{name[:32]}'. Supported parameters: {there_are}")
         if name in values:
-            raise CallerError(f"parameter '{name}' is given twice")
+            raise CallerError(f"parameter '{name}' is given twice. Remove one")
         values[name] = parameter.convert(unescape(raw_value.replace("+", " ")))
     return values
 
@@ -159,11 +159,9 @@ ELEMENT = Parameter(
     {"type": "string", "maxLength": ELEMENT_NAME_BYTES_MAX}, "milk",
 )  # fmt: skip
 ELEMENT_TYPE = _choice(
-    "type", "query", "The type of the value that the cell is part of; `hash` by default.", ("hash", "set", "sorted-set")
+    "type", "query", "The type of the key's collection; `hash` by default.", ("hash", "set", "sorted-set")
 )
-EXPECTED_TYPE = replace(
-    ELEMENT_TYPE, description="The type of the value that the cell is part of. A value of another type is refused."
-)
+EXPECTED_TYPE = replace(ELEMENT_TYPE, description="The type of the key's collection. A key of another type is refused.")
 _NODE = _name_in_path("node", "The name of a node.", "n2")
 _ACTION = _choice("action", "path", "The action.", ACTIONS, "pause")
 _FILE = _name_in_path("file", "The name of a file of the dashboard.", "app.js")
@@ -176,7 +174,7 @@ SINCE_MS = _number("since_ms", "Only figures and events from this Unix time on, 
 TTL = _ttl("Seconds until the value expires; 0: never. The default is the bucket's.")
 TTL_OF_ALL = _ttl("Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays.")
 STRICT = _flag("strict", "`true`: no fallback may replace an unreachable replica.")
-RETURN = _choice("return", "query", "`value`: answer with what the key holds after the write, as GET does.", ("value",))
+RETURN = _choice("return", "query", "`value`: reply with the key's contents after the write, as GET does.", ("value",))
 PREFIX = part_of_key("prefix", "Only keys that begin with these bytes.")
 TAGGED = part_of_key("prefix", "The keys' prefix, including their `{tag}`.", "{alice}")
 FROM = part_of_key("from", "Lower bound, inclusive, for the part of the key after the prefix.", "2026-12-01")
@@ -186,7 +184,7 @@ CONFIGURED = _flag("configured", "`true`: only the buckets whose properties were
 FORCE = _flag("force", "`true`: go ahead even if unreachable members could acknowledge writes, which may be lost.")
 PARTIAL = _flag("partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`.")
 WITH_VALUES = _flag("values", "`true`: include the values.")
-LIMIT = _number("limit", "How many keys a page has at most; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
+LIMIT = _number("limit", "Maximum number of keys in a page; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
 CURSOR = page_cursor("The `cursor` of the previous page.")
 CONTEXT = Parameter(
     "Quorate-Context", "header",

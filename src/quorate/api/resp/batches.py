@@ -49,7 +49,8 @@ _IN_THE_MIDDLE: Final = (
     "MULTI or after EXEC"
 )
 _TOO_MANY_REPLIES: Final = (
-    f"nothing was done: the replies of a transaction have at most {limits.TRANSACTION_REPLIES_BYTES_MAX} bytes"
+    f"nothing was done: the replies of this transaction exceed the limit of {limits.TRANSACTION_REPLIES_BYTES_MAX} "
+    "bytes. Split it"
 )
 
 

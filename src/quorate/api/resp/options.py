@@ -67,7 +67,7 @@ def time_limit(text: bytes) -> TimeLimit:
     if not dated:
         return limit, NOT_GIVEN, None
     clock_ms, counted, attempt = sent.partition(b":")
-    age_ms = _age_ms(integer(attempt, "the attempt in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
+    age_ms = _age_ms(integer(attempt, "the attempt number in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
     return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
 
 

@@ -79,7 +79,9 @@ def check_size(parts: Sequence[bytes | None]) -> None:
 def check_total(size: int) -> None:
     """Raise `CallerError` if a reply of this many bytes would be too large."""
     if size > COMMAND_BYTES_MAX:
-        raise CallerError(f"the reply would have {size} bytes, and {COMMAND_BYTES_MAX} are allowed; ask for fewer")
+        raise CallerError(
+            f"the reply would have {size} bytes, and the limit is {COMMAND_BYTES_MAX}; ask for fewer keys or members"
+        )
 
 
 def integer(number: int) -> bytes:

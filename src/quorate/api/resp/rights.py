@@ -176,7 +176,7 @@ def one_per_bucket(command: Command, names: list[bytes]) -> list[bytes]:
         return names
     by_prefix = {name[: name.find(b":") + 1]: name for name in names}
     if len(by_prefix) > ANY_NUMBER:
-        raise CallerError(f"these keys are in more than {ANY_NUMBER} buckets; split the command")
+        raise CallerError(f"one command cannot use keys from more than {ANY_NUMBER} buckets; split the command")
     return list(by_prefix.values())
 
 

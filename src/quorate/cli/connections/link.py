@@ -181,7 +181,8 @@ class Link:
                 return
             if following == cursor:
                 raise CallerError(
-                    "the node returned the same page twice. Check that it runs the same version as this command"
+                    "the node returned the same page twice. Check that it runs the same version of Quorate as this "
+                    "command"
                 )
             cursor, limit = following, limit and max(0, limit - len(entries))
 

@@ -34,9 +34,9 @@ _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """The values for which a node's reply leaves a property out."""
 _PROPERTIES = BucketSettings.__struct_fields__
 NOTES = {
-    "lww": "Of keys that hold several siblings, only the one written last is kept.",
-    "siblings": "Concurrent values are kept from now on. What lww dropped before stays dropped.",
-    "none": "Conditions, locks and scripts work now. Of keys that hold several siblings, only the latest is kept.",
+    "lww": "Keys that have several siblings keep only the latest one.",
+    "siblings": "Concurrent values are kept from now on. Values that lww has already dropped are not restored.",
+    "none": "Conditions, locks and scripts work now. Keys that have several siblings keep only the latest one.",
 }
 
 defaults_option = click.option("--defaults", is_flag=True, help="Use the cluster's defaults instead of BUCKET.")
@@ -195,7 +195,7 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
     names = lagging(link.until(lambda status: not lagging(status) or time.monotonic() > ends_at, "KV.STATUS", version))
     if names:
         text = f"the change is decided, but {', '.join(names)} has not confirmed it"
-        raise OutcomeUnknown(f"{text}. Do not use MULTI in it until `quorate status` shows no problem")
+        raise OutcomeUnknown(f"{text}. Do not use MULTI in this bucket until `quorate status` shows no problem")
 
 
 def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
@@ -237,7 +237,9 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
                 raise
             click.echo(f"{plan_text(others)}; waiting for it to finish", err=True)
             watch_plan(link, others)
-    raise CallerError(f"{PLANS_MAX} other changes came first; try again")
+    raise CallerError(
+        f"the change could not start, because {PLANS_MAX} other changes kept running before it; try again"
+    )
 
 
 def _print_all(document: dict[str, Any], configured: Mapping[str, Any]) -> None:

@@ -53,7 +53,7 @@ def staged_replacement(bucket: bytes, cluster: Cluster, force: bool = False) -> 
 def warn_of_unreached(decision: dict[str, Any]) -> None:
     if names := ", ".join(decision.get("unreached", ())):
         click.echo(
-            f"warning: not reached: {names}. A node that is cut off shows the old keys until it reconnects",
+            f"warning: could not reach {names}. A node that is cut off shows the old keys until it reconnects",
             err=True,
         )
 

@@ -182,7 +182,9 @@ class BucketSink:
         try:
             size = await self._calls.execute(_command(_COUNTS[kind], self._bucket, key, int), self._bucket, None)
         except Unavailable as error:
-            raise OutcomeUnknown(f"the part is stored, but the key cannot be read: {error}") from None
+            raise OutcomeUnknown(
+                f"this part of the collection is stored, but the key cannot be read back: {error}"
+            ) from None
         if size < wanted:
             raise CallerError(_TOO_FEW)
 

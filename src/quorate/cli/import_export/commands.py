@@ -126,7 +126,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     tls = RedisTls(*[options.pop(f"redis_{name}") for name in RedisTls._fields])
     settings = Settings(**options)
     if tls.key and not tls.certificate:
-        raise click.UsageError("--redis-key needs --redis-certificate")
+        raise click.UsageError("--redis-key needs --redis-certificate. Add it")
     if bucket.lower().startswith(REDIS_SCHEMES):
         if file is not None or (key_field, layout, bucket_ttl) != (None, Layout(), None):
             raise click.UsageError("an import from Redis takes no FILE, and no options for files. Remove them")
@@ -285,7 +285,7 @@ def export_command(
 def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
     """Raise `NotFound` if `bucket` may be misspelled, or `file` may be the only copy of its deleted keys. Else warn."""
     if bucket.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
-        raise NotFound("nothing was exported: this table does not exist. Check its name")
+        raise NotFound("nothing was exported: the table does not exist. Check its name")
     if not has_properties(link, bucket):
         raise NotFound(f"nothing was exported: {unknown_bucket(bucket)}, or add --allow-empty")
     problem = f"bucket '{printable(bucket)}' has no keys"

@@ -96,7 +96,7 @@ class Journal:
                 found.offset, found.line = wanted.offset, wanted.line
         for name, what in _IDENTITY.items():
             if getattr(found, name) != getattr(wanted, name):
-                raise CallerError(f"{path} records an interrupted import {what}. Finish that one, or {RESTART}")
+                raise CallerError(f"{path} records an interrupted import {what}. Finish that import, or {RESTART}")
         if rejects_path.exists():
             # Rows after the journal's position are read again, and rejected again.
             os.truncate(rejects_path, min(found.rejects_bytes, rejects_path.stat().st_size))

@@ -132,7 +132,7 @@ class Rows(ABC):
 
     def _check_length(self, length: int, question: str = "") -> None:
         if length >= self.bytes_max:
-            raise CallerError(f"the row has {self.bytes_max} bytes or more{question}")
+            raise CallerError(f"the row exceeds the limit of {self.bytes_max} bytes{question}")
 
 
 class LineRows(Rows):

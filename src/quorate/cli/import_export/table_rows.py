@@ -216,7 +216,10 @@ def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -
         if bucket.startswith(BUCKET_PREFIX):
             with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
                 if not any(_renew_stream(link, bucket, staged) for _ in range(_ATTEMPTS)):
-                    raise Unavailable("the table keeps changing, so its loaded stream could not be replaced")
+                    raise Unavailable(
+                        "the table was loaded, but its stream could not be replaced, because clients keep changing "
+                        "the table. Try again"
+                    )
 
 
 def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:

@@ -72,7 +72,7 @@ def warning_text(warning: Document) -> str:
     """Describe a warning about a bucket: the risk, and the command that removes it."""
     bucket = "buckets with the defaults" if warning["bucket"] is None else warning["bucket"]
     what = (
-        "reads and writes are refused in" if is_refused(warning) else "losing one host can lose acknowledged writes of"
+        "reads and writes are refused in" if is_refused(warning) else "losing one host can lose acknowledged writes in"
     )
     return f"{what} {bucket}: {warning['text']}. {warning['remedy']}"
 

@@ -49,7 +49,7 @@ def staleness_text(document: dict[str, Any]) -> str:
     if found is None:
         return f"{quorums}: there are only {document['replicas']} replicas"
     at_once, soon, later = (_share_at(document, found, after_ms) for after_ms in (0.0, 1.0, 10.0))
-    return f"{quorums}: {at_once} of reads fresh at once after the ack, {soon} within 1 ms, {later} within 10 ms"
+    return f"{quorums}: {at_once} of reads fresh immediately after the ack, {soon} within 1 ms, {later} within 10 ms"
 
 
 def _share_at(document: dict[str, Any], cell: dict[str, Any], after_ms: float) -> str:
@@ -81,13 +81,13 @@ def print_staleness(document: dict[str, Any]) -> None:
         click.echo(f"This holds within {shown_region(document['region'])}. {arrivals_text(document['regions'])}")
     if not document["ready"]:
         if document["r"] + document["w"] > document["n"]:
-            click.echo(f"of other r and w: {document['reason']}")
+            click.echo(f"no estimates for other values of r and w: {document['reason']}")
         return
     times = [f"{after_ms:g} ms" if after_ms else "at once" for after_ms in SHOWN_MS]
     rows = [_row(document, cell) for cell in document["configurations"]]
     show_table(("r", "w", *times, "99.9% within", "gets wait", "puts wait"), rows)
-    click.echo("* as it is now; certain: r + w > n, for as long as no fallback replaces a replica")
-    click.echo("what gets and puts wait for other replicas: p50 / p99 / p99.9 in ms")
+    click.echo("* current setting; certain: r + w > n, as long as no fallback replaces a replica")
+    click.echo("time that gets and puts wait for other replicas: p50 / p99 / p99.9 in ms")
 
 
 def _row(document: dict[str, Any], cell: dict[str, Any]) -> list[str]:

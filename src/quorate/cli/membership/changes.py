@@ -299,7 +299,7 @@ def print_plan(plan: dict[str, Any], what: str) -> None:
         _print_flows(plan["flows"])
     owned = sum(member["owns_before"] for member in members)
     click.echo(
-        f"{plan['partitions_moved']} of {owned} partitions get another owner (at least {plan['fewest_moves']} must); "
+        f"{plan['partitions_moved']} of {owned} partitions get a new owner (the minimum is {plan['fewest_moves']}); "
         f"{plan['copies']} copies of partitions are made, about {size_text(plan['bytes'])}"
     )
     for sentence in plan.get("consequences", []):

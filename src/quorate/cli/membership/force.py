@@ -94,7 +94,7 @@ def _remaining_members(members: list[dict[str, Any]], lost: tuple[str, ...]) -> 
         gone += found
     staying = [member.name for member in known if member not in gone]
     if not staying:
-        raise CallerError("no node would remain: name only the lost ones")
+        raise CallerError("no node would remain: name only the lost nodes")
     return staying
 
 

@@ -239,7 +239,7 @@ def _is_called(member: dict[str, Any], name: str) -> bool:
 
 def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
     """Describe a requested change: "n4 joins", or "n4 (n4.1, n4.2) joins" for a host with several workers."""
-    gone = " (it has stopped for good)" if change.get("stopped") else ""
+    gone = " (it has stopped permanently)" if change.get("stopped") else ""
     if change["kind"] == "rename":
         return f"region {change['region'] or 'without a name'} is now called {change['by']}"
     if "region" in change:

@@ -225,7 +225,7 @@ async def _http_get(address: str, path: str) -> bytes:
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
     status = int(head.partition(b" ")[2][:3])
     if status != 200:
-        raise (PermissionError if status == 401 else OSError)(f"{path} has the status {status}")
+        raise (PermissionError if status == 401 else OSError)(f"GET {path} returned HTTP status {status}")
     return body
 
 
@@ -269,7 +269,7 @@ def _open(order: Order, held: ExitStack) -> LocalCluster:
     if not order.data:
         held.callback(shutil.rmtree, path, ignore_errors=True)
     if any(one.is_file() for one in (path, *path.parents)):
-        raise CallerError(f"data must name a folder, but {path} is a file or is below one")
+        raise CallerError(f"`data` must be a folder, but {path} or one of its parents is a file")
     known = read_cluster_file(path / "cluster.json")
     if known is None:
         return _create(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
@@ -279,7 +279,10 @@ def _open(order: Order, held: ExitStack) -> LocalCluster:
         raise CallerError(f"the cluster in {path} was created with {has}. Pass the same values, or another folder")
     addresses = [address for one in members for address in (one.client_address, one.http_address, one.peer_address)]
     if not _reserve([split_address(address)[1] for address in addresses], held):
-        raise StartupError(f"the cluster in {path} is already running, or another has its ports. Close that one first")
+        raise StartupError(
+            f"the cluster in {path} is already running, or another cluster uses its ports. Close the running cluster "
+            "first"
+        )
     return plan_cluster(path)
 
 

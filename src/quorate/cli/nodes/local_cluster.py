@@ -163,7 +163,7 @@ def _members(nodes: int, workers: int, port: int) -> list[Member]:
     if nodes * workers > PROCESSES_MAX:
         raise StartupError(
             f"{nodes} nodes of {workers} workers each are {nodes * workers} processes, and `up` runs at most "
-            f"{PROCESSES_MAX} on one machine: take fewer nodes, or fewer workers"
+            f"{PROCESSES_MAX} on one machine: use fewer nodes or workers"
         )
     hosts = [f"n{node}" for node in range(1, nodes + 1) for _ in range(workers)]
     return [

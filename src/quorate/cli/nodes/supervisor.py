@@ -222,7 +222,7 @@ class Supervisor:
             self._print_notice(f"{name} did not start ({describe_exit(code)}); see its error above.", "red")
             return
         if child.killed:
-            self._print_notice(f"{name} ended ({describe_exit(code)}), as was asked.", "yellow")
+            self._print_notice(f"{name} ended ({describe_exit(code)}), as requested.", "yellow")
             return
         left = ", ".join(other.spec.name for other in self._running_children()) or f"no {self.what}"
         self._print_notice(f"{name} ended ({describe_exit(code)}) and is not restarted; {left} still running.", "red")
@@ -383,7 +383,7 @@ class Control:
         if action not in MAY_FOLLOW[state]:
             possible = ", ".join(MAY_FOLLOW[state])
             return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
-        self.say(f"{name}: {action}, as was asked over HTTP.")
+        self.say(f"{name}: {action}, as requested over HTTP.")
         match action:
             case "pause":
                 child.process.send_signal(signal.SIGSTOP)

@@ -159,9 +159,9 @@ class WorkerHost:
         """Set up a new directory for this host's workers, after checking that it can be used for that."""
         if self.directory.identity() is not None or self.directory.candidate() is not None:
             raise StartupError(
-                f"{self._path} is the data directory of one node, which cannot be split among workers: leave --workers "
-                "out to resume it, or start a host of another name with an empty --data and let it take the node's "
-                "place by `quorate replace`"
+                f"{self._path} is the data directory of one node, which cannot be split among workers: leave "
+                "--workers out to resume it, or start a host with another name and an empty --data, and then run "
+                "`quorate replace`"
             )
         others = sorted(entry.parent.name for entry in self._path.glob("*/identity.json"))
         if others or self.directory.cluster_path.exists():
@@ -175,8 +175,8 @@ class WorkerHost:
         self.name = self.name or (socket.gethostname() if joins else NAME_DEFAULT)
         if Path(self.name).name != self.name or len(worker_name(self.name, self.workers)) > NAME_LENGTH_MAX:
             raise StartupError(
-                f"'{self.name}' cannot be a host's name: workers have directories called after it, and names of at "
-                f"most {NAME_LENGTH_MAX} characters"
+                f"'{self.name}' is not a valid host name. It must be usable as a directory name, and its workers' "
+                f"names can have at most {NAME_LENGTH_MAX} characters"
             )
         self._check_ports()
 
@@ -216,8 +216,9 @@ class WorkerHost:
                 address = _worker_address(listen[kind], index, kind)
                 if address in taken:
                     raise StartupError(
-                        f"{taken[address]} and {kind}_listen would both use {address}: {self.workers} workers take "
-                        f"that many ports of each kind, one after the other; put them at least {self.workers} apart"
+                        f"{taken[address]} and {kind}_listen would both use {address}: {self.workers} workers need "
+                        f"that many consecutive ports of each kind. Choose ports that are at least {self.workers} "
+                        "apart"
                     )
                 taken[address] = f"{kind}_listen"
                 if not self.configuration.cluster or self.configuration.join:
@@ -292,7 +293,10 @@ def _worker_address(address: str, index: int, what: str) -> str:
     """Return `address` with its port raised by `index`, which is the address of that worker."""
     host, port = parse_address(address, what)
     if port + index - 1 > PORT_MAX:
-        raise StartupError(f"{what} {address}: worker {index} would need port {port + index - 1}, above {PORT_MAX}")
+        raise StartupError(
+            f"{what} {address}: worker {index} would need port {port + index - 1}, above {PORT_MAX}. Choose a lower "
+            "port"
+        )
     return join_address(host, port + index - 1)
 
 
@@ -309,6 +313,6 @@ def _as_option(name: str, setting: Any) -> list[str]:
 def _worker_count_error(path: Path, name: str, workers: int) -> StartupError:
     return StartupError(
         f"{path} holds the {workers} workers of {name}, and their number cannot be changed in place: leave --workers "
-        "out to resume them. To have another number, start a host of another name with an empty --data, and let it "
-        f"take the place of this one: `quorate replace {shell_word(name)} --by NAME`"
+        "out to resume them. To change the number, start a host with another name and an empty --data, and then run "
+        f"`quorate replace {shell_word(name)} --by NAME`"
     )

@@ -66,7 +66,7 @@ def arrivals_text(regions: dict[str, Document]) -> str:
         f"{shown_region(region)} {delay_text(one['delay_ms'])}" for region, one in regions.items() if one["delay_ms"]
     ]
     unknown = [shown_region(region) for region, one in regions.items() if not one["delay_ms"]]
-    text = f"Other regions have a write after: {', '.join(known)}." if known else ""
+    text = f"Time until a write reaches other regions: {', '.join(known)}." if known else ""
     return " ".join(filter(None, [text, f"Not measured yet: {', '.join(unknown)}." if unknown else ""]))
 
 

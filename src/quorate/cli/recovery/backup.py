@@ -205,7 +205,9 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
         uncovered = uncovered_partitions(metadata, copies, receiving, () if region is None else (region,))
         partitions = metadata.ring.partitions
         if straddles_conversion(rings):
-            click.echo("A bucket left conflicts=none while the nodes were copying, so the parts do not fit.", err=True)
+            click.echo(
+                "A bucket changed from conflicts=none during the backup, so the parts are inconsistent.", err=True
+            )
             uncovered = partitions
         if region is not None:
             elsewhere = buckets_elsewhere(metadata.ring, metadata.buckets, region)
@@ -398,7 +400,7 @@ def _print_verified(document: dict[str, Any]) -> None:
     for name in document["too_large"]:
         click.echo(f"key {name} is too large to be restored: merge its siblings, and make another backup")
     if document["problems"]:
-        click.echo("`quorate backup DEST --full` makes one that shares no file with damaged ones.")
+        click.echo("`quorate backup DEST --full` makes a backup that shares no files with the damaged ones.")
 
 
 @contextmanager

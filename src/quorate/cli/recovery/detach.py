@@ -60,7 +60,7 @@ def _addresses(peers: tuple[str, ...]) -> dict[str, str]:
     for peer in peers:
         node, separator, address = peer.partition("=")
         if not separator or node in found:
-            raise click.UsageError(f"--peer takes NODE=HOST:PORT, once for each node, and not {peer!r}")
+            raise click.UsageError(f"--peer must be NODE=HOST:PORT, once for each node; got {peer!r}")
         split_address(address)
         found[node] = address
     return found

@@ -191,7 +191,7 @@ class _Restore:
             how = "using what is readable in" if name in backup.readable else "without"
             click.echo(f"{how} the part of {name}: {backup.problems.get(name, 'it is missing')}", err=True)
         if not backup.readable:
-            raise CallerError(f"backup {backup.id} has no usable part")
+            raise CallerError(f"backup {backup.id} has no usable part. Choose another backup")
         uncovered, partitions = backup.uncovered()
         if uncovered and not self.incomplete:
             raise CallerError(
@@ -240,9 +240,9 @@ class _Restore:
         if not (empty or self.merge or self.replace):
             what = f"bucket {target.decode(errors='replace')}" if target else "the cluster"
             raise CallerError(
-                f"{what} already holds data. To load old values beside it, add --bucket BUCKET --as NAME. To fill in "
-                "only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, add "
-                "--replace"
+                f"{what} already holds data. To restore into another bucket, add --bucket BUCKET --as NAME. To fill "
+                "in only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, "
+                "add --replace"
             )
         states = self._begin(target) if self.merge else []
         self.left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes)
@@ -340,8 +340,8 @@ class _Loader:
         """Raises `CallerError` if records were too large, unless the operator accepts missing writes."""
         if self.too_large and not self._job.incomplete:
             raise CallerError(
-                f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or "
-                "add --incomplete to do without them"
+                f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or add "
+                "--incomplete to skip them"
             )
 
     async def run(self, cluster: Cluster) -> None:

@@ -64,7 +64,10 @@ def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequen
                 try:
                     hold(member, _HOLD_MS)
                 except CallerError:
-                    click.echo(f"{member['name']} cannot hold back writes. Keep clients away from it", err=True)
+                    click.echo(
+                        f"{member['name']} cannot hold back writes. Do not let clients write to it during the restore",
+                        err=True,
+                    )
                 else:
                     pool.submit(renew, member)
             yield

@@ -181,7 +181,7 @@ class Session:
                 return AttemptFailure(FailureKind.NOT_SENT, "the node left the cluster")
             if not node.connections:
                 if not may_connect:
-                    return AttemptFailure(FailureKind.NOT_SENT, "the connection was lost at once")
+                    return AttemptFailure(FailureKind.NOT_SENT, "the connection was lost immediately after it opened")
                 may_connect = False
                 failure = await self._connected(node, min(node.connect_ms(attempt_ms), deadline_ms - now))
                 if failure is not None:

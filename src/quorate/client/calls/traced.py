@@ -28,7 +28,7 @@ class TracedCalls:
         if not trace:
             raise CallerError("tracing needs OpenTelemetry: pip install opentelemetry-api")
         if provider is not True and not hasattr(provider, "get_tracer"):
-            raise CallerError(f"tracing is True or a TracerProvider; got a {type(provider).__name__}")
+            raise CallerError(f"tracing must be True or a TracerProvider; got a {type(provider).__name__}")
         self._tracer = trace.get_tracer("quorate", __version__, None if provider is True else provider)
         self._calls = calls
         self._with_keys = with_keys

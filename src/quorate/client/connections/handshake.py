@@ -100,7 +100,7 @@ class Handshake(msgspec.Struct, frozen=True):
             return _not_sent(f"{failure.message}; retry in {failure.retry_after_ms} ms")
         if failure.kind is not FailureKind.REFUSED:
             return _not_sent(failure.message)
-        return _not_sent(f"the node does not show that it belongs to cluster {self.cluster_id}: {failure.message}")
+        return _not_sent(f"could not confirm that the node belongs to cluster {self.cluster_id}: {failure.message}")
 
 
 def _not_sent(message: str) -> AttemptFailure:

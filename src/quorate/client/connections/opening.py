@@ -49,7 +49,9 @@ async def open_connection(
             if (objection := await _run_handshake(connection, handshake, timeout_ms, way_ms)) is not None:
                 return objection
             if connection not in traffic.connections:
-                return AttemptFailure(FailureKind.NOT_SENT, "the node closed the connection at once")
+                return AttemptFailure(
+                    FailureKind.NOT_SENT, "the node closed the connection immediately after it opened"
+                )
         node.connections.append(connection)
         node.measured = True
         ready = True
@@ -131,4 +133,4 @@ async def _connect(
             connecting.close()
             if number == len(addresses) or not isinstance(error, OSError):
                 raise
-    raise OSError("the name has no address")
+    raise OSError("the host name does not resolve to any address")

@@ -153,7 +153,7 @@ class Connection:
             self._reader.feed(data)
             received += len(data)
             if received > REPLY_BYTES_MAX:
-                raise hiredis.ProtocolError(f"a reply of more than {REPLY_BYTES_MAX} bytes")
+                raise hiredis.ProtocolError(f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         return reply
 
 
@@ -191,7 +191,7 @@ class SocketNode(Node):
         remaining_ms = deadline_ms - now
         if remaining_ms <= 0:
             self._put_back(connection)
-            return AttemptFailure(FailureKind.NOT_SENT, f"{attempt_ms:.0f} ms had passed once it was connected")
+            return AttemptFailure(FailureKind.NOT_SENT, f"connecting used up the time limit of {attempt_ms:.0f} ms")
         try:
             reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
         except BaseException:
@@ -406,4 +406,4 @@ class SocketNode(Node):
                 self._drop(connecting)
                 if number == len(addresses) or not isinstance(error, OSError):
                     raise
-        raise OSError("the name has no address")
+        raise OSError("the host name does not resolve to any address")

@@ -409,7 +409,7 @@ class Connection:
             else:
                 self._unfinished_bytes += len(data)
                 if self._unfinished_bytes > REPLY_BYTES_MAX:
-                    self.abort(FailureKind.MALFORMED, f"a reply of more than {REPLY_BYTES_MAX} bytes")
+                    self.abort(FailureKind.MALFORMED, f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         except (hiredis.ProtocolError, MemoryError, IndexError) as error:
             self._count_answered(answered)
             self.abort(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")

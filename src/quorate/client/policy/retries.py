@@ -205,7 +205,7 @@ class Operation(Generic[NodeT]):
             trail += f"; and {len(reasons) - _REASONS_SHOWN} more"
         if self._command.may_be_done:
             once = self._command.safety is Safety.ONCE
-            advice = "read the key before you repeat it" if once else "retry() of this error repeats it safely"
+            advice = "read the key before you repeat it" if once else "call this error's retry() to repeat it safely"
             return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
         if failure is not None and failure.kind in _PERMANENT:
             return _PERMANENT[failure.kind](failure.message)

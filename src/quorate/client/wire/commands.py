@@ -66,7 +66,7 @@ _random: Final = Random()
 def bucket_of(name: object) -> bytes:
     """Return a bucket's name as bytes. Raises `CallerError` if the name is invalid."""
     if not isinstance(name, str | bytes | bytearray | memoryview):
-        raise CallerError(f"a bucket's name is str or bytes, not {type(name).__name__}")
+        raise CallerError(f"a bucket's name must be str or bytes, not {type(name).__name__}")
     bucket = name.encode() if isinstance(name, str) else bytes(name)
     check_bucket_name(bucket)
     return bucket
@@ -82,7 +82,7 @@ def name_of(bucket: bytes, key: object) -> bytes:
     elif isinstance(key, bytes):
         data = key
     else:
-        raise CallerError(f"a key is str or bytes, not {type(key).__name__}")
+        raise CallerError(f"a key must be str or bytes, not {type(key).__name__}")
     check_key(data)
     return canonical_name(bucket, data)
 
@@ -171,7 +171,7 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
     """The `IF` condition of a write, if it has one. Raises `CallerError`."""
     given = (context is not None) + bool(if_absent) + bool(if_present) + (if_context is not None)
     if given > 1:
-        raise CallerError("give one of context, if_absent, if_present and if_context")
+        raise CallerError("give only one of context, if_absent, if_present and if_context")
     if if_context is not None:
         return _token(if_context)
     if if_absent:
@@ -212,7 +212,7 @@ def page_size(limit: int | None) -> int:
     if limit is None:
         return LIST_PAGE_KEYS_MAX
     if not isinstance(limit, int) or limit < 1:
-        raise CallerError(f"limit must be a number of keys from 1; got {limit!r}")
+        raise CallerError(f"limit must be a whole number of at least 1; got {limit!r}")
     return min(limit, LIST_PAGE_KEYS_MAX)
 
 
@@ -289,13 +289,15 @@ def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
     ring = Ring(told.cluster_id, told.version, side.members, side.owners, side.further)
     partitions = ring.partitions
     if not 1 <= partitions <= SLOTS or partitions & (partitions - 1):
-        raise PeerError(f"a ring has a power of two of partitions; this one has {partitions}")
+        raise PeerError(f"the node sent an invalid ring: it has {partitions} partitions, which is not a power of two")
     if not {member.number for member in ring.members}.issuperset(ring.owners):
-        raise PeerError("the ring has an owner that is not a member")
+        raise PeerError("the node sent an invalid ring: a partition's owner is not a member")
     for region, owners in owners_by_region(ring).items() if ring.further else ():
         there = {member.number for member in ring.members if member.region == region}
         if len(owners) != partitions or not there.issuperset(owners):
-            raise PeerError(f"the ring names other owners in region '{region}' than its members")
+            raise PeerError(
+                f"the node sent an invalid ring: in region '{region}', the partitions' owners differ from the members"
+            )
     return ring, told.default_n if 1 <= told.default_n <= REPLICAS_MAX else 0, told.defaults
 
 
@@ -336,7 +338,7 @@ def seed_addresses(seeds: str | Sequence[str]) -> list[str]:
     texts = seeds.split(",") if isinstance(seeds, str) else list(seeds)
     addresses = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
     if not 1 <= len(addresses) <= SEEDS_MAX:
-        raise CallerError(f"give 1 to {SEEDS_MAX} addresses host:port of nodes; got {len(addresses)}")
+        raise CallerError(f"give 1 to {SEEDS_MAX} node addresses as host:port; got {len(addresses)}")
     for address in addresses:
         split_address(address)
     return addresses
@@ -376,5 +378,5 @@ def seconds_of(ttl: object) -> bytes:
     if not isinstance(ttl, int):
         ttl = whole_seconds(ttl)
     if not isinstance(ttl, int) or not 0 <= ttl <= TTL_S_MAX:
-        raise CallerError(f"ttl must be a whole number of seconds from 0 (for ever) to {TTL_S_MAX}; got {ttl!r}")
+        raise CallerError(f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}; got {ttl!r}")
     return b"%d" % ttl

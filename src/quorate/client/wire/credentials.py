@@ -24,7 +24,7 @@ def credentials(user: str | None, password: str | None) -> str | None:
         return None if password is None else Password(password)
     if password is None:
         # The name is not shown: it may be the password, given in the wrong place.
-        raise CallerError("a user needs a password")
+        raise CallerError("a user name was given without a password. Pass password=… too")
     found = UserPassword(password)
     found.user = user
     return found

@@ -133,7 +133,7 @@ class ListedItems:
                 return None
             self._session.renew_rights()
             if not self._session.connected or self._walk.ahead_bytes > limits.PAGE_DECODED_BYTES_MAX:
-                raise Failed(Failure("unavailable", "the query of the index was abandoned"))
+                raise Failed(Failure("unavailable", "the index query was cancelled"))
             hits = [hit for hit in await self._walk.step(count) if hit.key.startswith(self._table.item_prefix)]
             self._step_places = [hit.place for hit in hits]
             self._undecoded.results += [hit.result for hit in hits]

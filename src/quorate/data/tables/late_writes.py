@@ -38,8 +38,8 @@ _SEARCHES_MAX: Final = 4
 """How often a shard is searched before the transaction. Each search covers the pages filled during the last one."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
-    "an earlier attempt may be missing from the new stream, which a node of an earlier release has written to; "
-    "read the item",
+    "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
+    "to it; read the item",
 )
 
 

@@ -61,7 +61,7 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
         _check_type(name, kind, values)
         choices.append([value for _, value in sorted({comparable(one): one for one in values}.items())])
     if prod(map(len, choices)) > PARTITION_KEYS_MAX:
-        raise invalid(f"A statement names at most {PARTITION_KEYS_MAX} partition keys. Split it into several")
+        raise invalid(f"A statement can name at most {PARTITION_KEYS_MAX} partition keys. Split it into several")
     fixed, bounds = _sort_conditions(schema, where)
     found = []
     for chosen in product(*choices):

@@ -34,7 +34,8 @@ async def dump(session: Session, key: Key) -> bytes | None:
     body = payload(value.content_type.encode(), value.value)
     if len(body) > session.database.value_bytes_max:
         raise CallerError(
-            f"use COPY or `quorate export`: RESTORE takes at most {session.database.value_bytes_max} bytes"
+            f"the payload exceeds RESTORE's limit of {session.database.value_bytes_max} bytes; use COPY or `quorate "
+            "export`"
         )
     return body
 

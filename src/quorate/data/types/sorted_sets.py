@@ -173,7 +173,7 @@ async def entries_of(session: Session, members: Members, chosen: Range, to_write
     found = as_sorted_set(members)
     span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
-        raise CallerError(f"one command changes at most {ELEMENTS_MAX} members; use several smaller ranges")
+        raise CallerError(f"one command can change at most {ELEMENTS_MAX} members; use several smaller ranges")
     entries = await paged_reads.in_parts(session, span, members.chunk_members(), _reader(found, chosen), _size_of)
     if chosen.reverse:
         entries.reverse()

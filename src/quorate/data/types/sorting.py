@@ -25,7 +25,7 @@ from quorate.values.elements.elements import LIST, SET, SORTED_SET, values
 T = TypeVar("T")
 
 _READ_PER_STEP: Final = 256
-_LACKS_KEYS: Final = Failure("unavailable", "the transaction runs again, with the keys that it lacks")
+_LACKS_KEYS: Final = Failure("unavailable", "the transaction needs keys that are not loaded yet, and will run again")
 
 
 class Sort(NamedTuple):
@@ -121,7 +121,7 @@ def _number(text: bytes | None) -> float:
 async def _values(session: Session, members: list[bytes], patterns: Sequence[bytes], how: Sort) -> list[bytes | None]:
     """Return the value that each pattern selects for the first member, then for the second, and so on."""
     if len(members) * len(patterns) > ELEMENTS_MAX:
-        raise CallerError(f"SORT looks up at most {ELEMENTS_MAX} values; use LIMIT, or keep a sorted set")
+        raise CallerError(f"SORT can look up at most {ELEMENTS_MAX} values; use LIMIT, or keep a sorted set")
     places = (_resolve_pattern(session, pattern, member, how) for member in members for pattern in patterns)
     wanted = await slices.collected(session, places, _READ_PER_STEP)
     if session.workspace is not None:
@@ -138,7 +138,7 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
         value = await _read(session, *place) if isinstance(place, tuple) else place
         size_bytes += len(value or b"")
         if size_bytes > COMMAND_BYTES_MAX:
-            raise CallerError(f"the values have more than {COMMAND_BYTES_MAX} bytes; use LIMIT")
+            raise CallerError(f"the values total more than {COMMAND_BYTES_MAX} bytes; use LIMIT")
         session.hold(len(value or b""))
         return value
 

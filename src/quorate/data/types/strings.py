@@ -66,7 +66,7 @@ async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
         more_bytes = copies[key] * (len(value or b"") - len(values.get(key) or b""))
         total_bytes += more_bytes
         if total_bytes > COMMAND_BYTES_MAX:
-            raise CallerError(f"the values have more than {COMMAND_BYTES_MAX} bytes; ask for fewer keys")
+            raise CallerError(f"the values total more than {COMMAND_BYTES_MAX} bytes; ask for fewer keys")
         session.hold(more_bytes)
         values[key] = value
 

@@ -127,7 +127,7 @@ def put_of(
 
 def _assignments(members: Members) -> Divided[list[Change]]:
     if len(members) > ELEMENTS_MAX:
-        raise CallerError(f"a transaction changes at most {ELEMENTS_MAX} members of one collection")
+        raise CallerError(f"a transaction can change at most {ELEMENTS_MAX} members of one collection; split it")
     assigned: list[Change] = []
     step, size_bytes = min(_READ_PER_STEP, members.chunk_members()), 0
     for begin in range(0, len(members), step):

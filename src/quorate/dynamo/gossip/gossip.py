@@ -334,7 +334,7 @@ class Gossip:
 
     def _answer_syn(self, syn: GossipSyn) -> GossipDigest | None:
         if len(syn.sums) != _SUMS.size:
-            raise PeerError(f"a gossip syn has {len(syn.sums)} bytes of sums where {_SUMS.size} belong")
+            raise PeerError(f"a peer's gossip has {len(syn.sums)} bytes of checksums instead of {_SUMS.size}")
         groups = self.table.differing_groups(syn.sums)
         if groups == 0 and syn.ring >= self.ring:
             return None
@@ -365,9 +365,14 @@ class Gossip:
 
     def _take_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> GossipResult:
         if sum(map(len, message.states)) > STATES_BYTES_MAX or len(message.states) > MEMBERS_MAX:
-            raise PeerError(f"gossip brought states of more than {STATES_BYTES_MAX} bytes, or more than {MEMBERS_MAX}")
+            raise PeerError(
+                f"a peer's gossip exceeds the limit of {STATES_BYTES_MAX} bytes or {MEMBERS_MAX} member states"
+            )
         if len(message.wanted) > MEMBERS_MAX:
-            raise PeerError(f"gossip asks for {len(message.wanted)} states, and a ring has at most {MEMBERS_MAX}")
+            raise PeerError(
+                f"a peer's gossip asks for {len(message.wanted)} member states, but a cluster has at most "
+                f"{MEMBERS_MAX} members"
+            )
         changed: list[int] = []
         refuted, ignored = False, 0
         for encoded in message.states:

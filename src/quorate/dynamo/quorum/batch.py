@@ -134,7 +134,7 @@ class Batch(IdBlock):
     def _on_batch_reply(self, status: int, apart: list[int]) -> None:
         """The peer answers the requests at the positions `apart` individually. `status` applies to the others."""
         if apart and max(apart) >= len(self.requests):
-            raise PeerError("a peer answered more requests than a batch has")
+            raise PeerError("a peer sent more replies than the batch had requests")
         for place in apart:
             self._separate(self.requests[place])
         if status != _OK:

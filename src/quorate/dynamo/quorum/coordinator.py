@@ -104,7 +104,11 @@ class Coordinator:
         """Write a new version to w nodes. This node coordinates if it is a replica, and otherwise forwards the put."""
         refusal, limit = self.refusal("w", put.w, put.bucket.n_max), self.ports.options.value_bytes_max
         if refusal is None and put.size_bytes > limit:
-            refusal = Failure("caller", f"the value has {put.size_bytes} bytes; the limit is {limit}")
+            refusal = Failure(
+                "caller",
+                f"the value has {put.size_bytes} bytes; the limit is {limit}. Store a smaller value, or raise "
+                "value_bytes_max",
+            )
         if not self._admit(put, refusal):
             return
         if self._is_good_coordinator(put) and not self._is_read_only_for(put):
@@ -264,7 +268,7 @@ class Coordinator:
             or load.in_flight_bytes >= options.in_flight_bytes_max
         ):
             self.ports.count("requests_shed")
-            return Failure("overloaded", "too many requests in flight on this node", [], 100)
+            return Failure("overloaded", "too many requests in flight on this node; try again later", [], 100)
         return None
 
 

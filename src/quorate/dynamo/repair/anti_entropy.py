@@ -218,4 +218,6 @@ class Damage:
                     del self._compared_peers[key]
                     self._storage.records.remove_damaged(key)
                     self._ports.count("damaged_records_removed")
-                    log.warning("no replica has the damaged record under key %r any more: its bytes are removed", key)
+                    log.warning(
+                        "no replica has an intact copy of the damaged record under key %r, so it is removed", key
+                    )

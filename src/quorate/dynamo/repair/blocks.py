@@ -103,7 +103,7 @@ class BlockMerge:
             self._storage.merge(key, body, bucket, no_waiter, None)
         except (PeerError, StorageError) as error:
             self.unreadable += isinstance(error, PeerError)
-            log.error("a record of a peer could not be merged (key %r): %s", key, error)
+            log.error("could not merge a record from a peer (key %r): %s", key, error)
             return False
         return True
 

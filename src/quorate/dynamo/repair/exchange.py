@@ -226,7 +226,9 @@ class Exchange:
                 await self._reconcile_partition(self._figures_of(n, partition))
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
-                log.debug("partition %d was not compared with #%d to its end: %s", partition, self.peer, reason)
+                log.debug(
+                    "the comparison of partition %d with member %d did not finish: %s", partition, self.peer, reason
+                )
             except StorageError as error:
                 errors.append(_ExchangeGivenUp(f"this node's disk: {error}"))
             except Exception as error:
@@ -290,7 +292,7 @@ class Exchange:
 
     def _tree(self, found: PartitionFigures) -> HashTree:
         if not self._storage.trees.ready(found.partition, found.n):
-            raise _PartitionGivenUp("its tree is being rebuilt here")
+            raise _PartitionGivenUp("this node is rebuilding its hash tree")
         return self._storage.trees.tree(found.partition, found.n)
 
     async def _differing_leaves(self, found: PartitionFigures) -> list[int]:
@@ -359,7 +361,7 @@ class Exchange:
         reply = await self._ask(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
-            raise _ExchangeGivenUp("the peer answered beyond what it was asked")
+            raise _ExchangeGivenUp("the peer's reply covers keys outside the requested range")
         self.figures.payload_bytes += sum(len(key) + _NUMBER_BYTES for key, _ in entries) + 2 * len(leaves)
         size_bytes = sum(map(len, chain.from_iterable(reply.records)))
         self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
@@ -380,13 +382,13 @@ class Exchange:
             else:
                 await admission(self._ports, self._load.background, -(-len(block) // EXCHANGE_RECORDS_PER_OPERATION))
             if self._ports.clock.monotonic_ms() - came_ms > EXCHANGE_RECORDS_HELD_MAX_MS:
-                raise _PartitionGivenUp("the peer's records could not be taken in for too long")
+                raise _PartitionGivenUp("timed out while storing the peer's records")
             self._check_still_valid()
 
         prefix = found.partition.to_bytes(2, "big")
         block = [record for record in records if record[0].startswith(prefix)]
         if len(block) < len(records):
-            log.error("a peer sent records of another partition than %d, which was compared", found.partition)
+            log.error("a peer sent records from outside partition %d, which was being compared", found.partition)
         for key, body in block:
             # A large value's pages are stored outside its record, so fetch them first. If that fails, the merge below
             # fails too.
@@ -426,7 +428,7 @@ class Exchange:
             self.figures.sent += sum(accepted)
             self.figures.payload_bytes += size_bytes
             if not all(accepted):
-                raise _PartitionGivenUp("the peer did not take what it wanted")
+                raise _PartitionGivenUp("the peer did not accept the records that it had requested")
 
     def _body_to_send(self, found: PartitionFigures, key: bytes, received: dict[bytes, bytes]) -> bytes:
         """The encoded record of `key`, or b"" if it cannot be sent or the peer already has it. Raises
@@ -442,7 +444,9 @@ class Exchange:
             found.left_out += 1
             found.immovable += 1
             self._ports.count("records_too_large_to_send")
-            log.error("a record of %d bytes fits in no frame and is not repaired (key %r)", len(stored[2]), key)
+            log.error(
+                "a record of %d bytes is too large to send, so it cannot be repaired (key %r)", len(stored[2]), key
+            )
             return b""
         try:
             decode_record(stored[2])
@@ -451,7 +455,7 @@ class Exchange:
             found.left_out += 1
             found.immovable += 1
             self._ports.count("records_not_repaired")
-            log.error("a record of this node cannot be read and is not sent (key %r): %s", key, error)
+            log.error("cannot read a local record, so it is not sent for repair (key %r): %s", key, error)
             return b""
         return stored[2]
 
@@ -459,13 +463,13 @@ class Exchange:
 
     def _check_still_valid(self) -> None:
         if self._ports.tasks.stopped:
-            raise _ExchangeGivenUp("this node stops")
+            raise _ExchangeGivenUp("this node is stopping")
         if self._parts.read_only_mode.reason:
             raise _ExchangeGivenUp("this node is in read-only mode")
         if self._view.version != self.ring_version:
             raise _ExchangeGivenUp("the ring has changed")
         if any(partition in self._parts.bootstrap.held_back for partition in self._in_progress):
-            raise _PartitionGivenUp("this node's copy turned out to be an old one")
+            raise _PartitionGivenUp("this node's store turned out to be restored from an older copy")
 
     def _request(self, kind: Callable[..., PeerRequest], *fields: object) -> Wait[Any]:
         """Send the peer a request of this `kind`, and wait for its reply, or None if none comes in time."""
@@ -479,14 +483,14 @@ class Exchange:
         self._check_still_valid()
         if not isinstance(reply, expected):
             connected = self._ports.transport.connected(self.peer)
-            raise _ExchangeGivenUp("no answer in time" if connected else "the connection was lost")
+            raise _ExchangeGivenUp("the peer did not answer in time" if connected else "the connection was lost")
         if reply.status == Status.OK:
             return reply
         if reply.status in (Status.NOT_READY, Status.NOT_REPLICA, Status.OVERLOADED):
-            raise _PartitionGivenUp(f"the peer says: {Status(reply.status).name}")
+            raise _PartitionGivenUp(f"the peer replied with the status {Status(reply.status).name}")
         if reply.status in (Status.STALE_RING, Status.FENCED):
-            raise _ExchangeGivenUp(f"the peer says: {Status(reply.status).name}")
-        raise _ExchangeGivenUp(f"the peer answers with the unknown status {reply.status}")
+            raise _ExchangeGivenUp(f"the peer replied with the status {Status(reply.status).name}")
+        raise _ExchangeGivenUp(f"the peer replied with the unknown status {reply.status}")
 
 
 def _pack_sums(sums: Sequence[int]) -> bytes:

@@ -76,7 +76,7 @@ class ExchangeResponder:
             return
         partitions, roots = message.partitions, message.roots
         if len(roots) != 8 * len(partitions):
-            raise PeerError("a peer compared partitions without one root for each")
+            raise PeerError("a peer sent a different number of hash tree roots than partitions")
         _check_numbers(partitions, self._view.ring.partitions)
         if message.ring_version != self._view.version and self._parts.rings.admits(member, message, age_ms) is None:
             return  # The peer's ring is newer. `admits` delivers the request again once this node has that ring.
@@ -101,7 +101,7 @@ class ExchangeResponder:
             return
         nodes, sums = message.nodes, message.sums
         if message.width not in widths(self._storage.trees.leaf_count) or len(sums) != 8 * len(nodes):
-            raise PeerError("a peer compared a level of a tree that does not exist, or not one sum for each node")
+            raise PeerError("a peer sent an invalid hash tree level, or the wrong number of hashes for it")
         _check_numbers(nodes, message.width)
         status = self._refusal(message)
         if status == Status.OK:
@@ -118,7 +118,9 @@ class ExchangeResponder:
         _check_numbers(message.leaves, self._storage.trees.leaf_count)
         check_listing(message.entries, message.after, message.upto)
         if len(message.entries) > EXCHANGE_KEYS_MAX:
-            raise PeerError(f"a peer listed {len(message.entries)} keys at once; {EXCHANGE_KEYS_MAX} are allowed")
+            raise PeerError(
+                f"a peer listed {len(message.entries)} keys in one message; the limit is {EXCHANGE_KEYS_MAX}"
+            )
         if (status := self._refusal_to_read(message)) == Status.OK:
             self._answer(member, self._compare(message))
         else:
@@ -175,7 +177,9 @@ class ExchangeResponder:
             if comparison.lacks(key, digest):
                 if len(body) > EXCHANGE_RECORD_BYTES_MAX:
                     self._ports.count("records_too_large_to_send")
-                    log.error("a record of %d bytes fits in no frame and is not repaired (key %r)", len(body), key)
+                    log.error(
+                        "a record of %d bytes is too large to send, so it cannot be repaired (key %r)", len(body), key
+                    )
                     return True
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
@@ -231,5 +235,5 @@ def _check_numbers(numbers: list[int], count: int) -> None:
     last = -1
     for number in numbers:
         if not last < number < count:
-            raise PeerError("a peer named a part of a tree that does not exist, or the same one twice")
+            raise PeerError("a peer named a hash tree node that does not exist, or named one twice")
         last = number

@@ -39,10 +39,10 @@ def check_members(members: Sequence[Member]) -> None:
     for member in members:
         if not 1 <= member.number <= MEMBER_NUMBER_MAX:
             raise CallerError(
-                f"a member's number is from 1 to {MEMBER_NUMBER_MAX}; '{member.name}' has {member.number}"
+                f"a member's number must be from 1 to {MEMBER_NUMBER_MAX}; '{member.name}' has {member.number}"
             )
         if member.number in numbers:
-            raise CallerError(f"two members have the number {member.number}; numbers are never used twice")
+            raise CallerError(f"two members have the number {member.number}, but member numbers must be unique")
         if member.id in ids:
             raise CallerError(f"two members have the id {member.id}: was a data directory copied?")
         if member.name in names:
@@ -80,4 +80,4 @@ def _check_balance(ring: Ring) -> None:
                 f" its fair share is {fair_share:.1f}"
             )
     if held:
-        raise CallerError(f"partitions are owned by numbers that no member has: {sorted(held)}")
+        raise CallerError(f"some partitions are owned by unknown member numbers: {sorted(held)}")

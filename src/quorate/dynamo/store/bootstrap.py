@@ -252,7 +252,7 @@ class Bootstrap:
                     self.bootstrapped_ms = self._ports.clock.monotonic_ms()
         if partitions and not self.partitions:
             if (seconds := (self._ports.clock.monotonic_ms() - self._began_ms) / 1000) > 1.0:
-                log.info("all partitions are filled from the other replicas, after %.1f s", seconds)
+                log.info("finished copying all partitions from the other replicas in %.1f s", seconds)
             self._finished()
         return in_reach
 

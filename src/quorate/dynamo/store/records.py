@@ -106,7 +106,7 @@ class RecordStore:
         self._count("records_damaged")
         self._cache.forget(key)
         if self._trees.found_damaged(key):
-            log.error("a stored record is damaged; another replica restores it if it can (key %r)", key)
+            log.error("a stored record is damaged, and will be repaired if another replica has it (key %r)", key)
 
     def previous(self, key: bytes) -> Previous:
         """Read the record that a put of `key` will update. A damaged record counts as absent. Raises `StorageError`."""

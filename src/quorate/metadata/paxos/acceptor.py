@@ -55,16 +55,19 @@ class Acceptor:
         state, value = self._ledger.now, message.value
         fault = succession_fault(state.ring, value)
         if fault:
-            raise PeerError(f"member {sender} proposes a ring that cannot be decided: {fault}")
+            raise PeerError(f"member {sender} proposed an invalid ring: {fault}")
         if state.accepted is not None and state.accepted.ballot == message.ballot and state.accepted.value != value:
-            raise PeerError(f"member {sender} proposes two rings in one attempt, {message.ballot}")
+            raise PeerError(f"member {sender} proposed two different rings with the same ballot, {message.ballot}")
         self._ledger.change(replace(state, promised=message.ballot, accepted=Accepted(message.ballot, value)))
         return self._ledger.hold(Assent(message.base, message.ballot))
 
     def _refused(self, sender: int, message: Prepare | Accept) -> HeldReply[Reply] | None:
         state, base, ballot = self._ledger.now, message.base, message.ballot
         if ballot.member != sender or not 1 <= ballot.round <= ROUND_MAX:
-            raise PeerError(f"member {sender} asks for votes under {ballot}, which is not its own or out of bounds")
+            raise PeerError(
+                f"member {sender} asked for votes with the ballot {ballot}, which is invalid or belongs to another "
+                "member"
+            )
         known = state.ring.id
         if base.position < known.position:
             # Send this node's ring only once it is on disk. A ring set by `quorate force` may not be there yet.
@@ -76,7 +79,9 @@ class Acceptor:
         if not self.may_vote:
             return self._ledger.free(Refusal(base, ballot, Reason.ABSTAINS))
         if sender not in state.ring.voters:
-            raise PeerError(f"member {sender} proposes a ring and has no vote on the one at {base.position}")
+            raise PeerError(
+                f"member {sender} proposed a ring, but is not a voter of the current ring at {base.position}"
+            )
         if ballot < state.promised:
             return self._ledger.free(Refusal(base, ballot, Reason.OUTBID, promised=state.promised))
         return None

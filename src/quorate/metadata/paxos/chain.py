@@ -146,7 +146,10 @@ class RingChain:
             raise Unavailable("this node is still recovering, and cannot vote. Retry, or use --node with another node")
         ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
         if ballot.round > ROUND_MAX:
-            raise Unavailable(f"a peer made member {self.number} promise too much; give the command to another member")
+            raise Unavailable(
+                f"member {self.number} cannot propose changes, because a peer has made it promise a ballot that is "
+                "too high. Use --node with another node"
+            )
         self._ledger.change(replace(state, promised=ballot))
         if self._attempt is not None:
             self._attempt.on_timeout()

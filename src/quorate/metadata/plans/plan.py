@@ -99,7 +99,7 @@ def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quoru
     if not staying:
         if len(leavers) > 1:
             raise CallerError("cannot remove all members: a cluster needs at least one")
-        raise CallerError(f"cannot remove '{leavers[0].name}', because it is the only member")
+        raise CallerError(f"cannot remove '{leavers[0].name}', because it is the only member. Add another node first")
     return _plan(ring, "leave", staying, quorums, list(numbers) if stopped else [])
 
 
@@ -301,7 +301,7 @@ def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
     if any(member.id == newcomer.id for member in ring.members):
         raise CallerError(f"'{newcomer.name}' ({newcomer.id}) is already a member")
     if newcomer.number <= ring.last_number:
-        raise CallerError(f"numbers are never used twice: the next free one is {ring.last_number + 1}")
+        raise CallerError(f"member numbers cannot be reused; the next free one is {ring.last_number + 1}")
     if any(member.name == newcomer.name for member in ring.members):
         raise CallerError(f"a member named '{newcomer.name}' already exists; start the new node with another --name")
     if not newcomer.region and all(member.region for member in ring.members):
@@ -327,8 +327,8 @@ def _check_room(ring: StagedRing, members: Sequence[Member], counts: Sequence[in
     if stopped:
         raise CallerError(f"{short}. Run {way_out}")
     raise CallerError(
-        f"{short}. Add one first, or lower n with `quorate bucket set` while all nodes are up. If the node is lost for"
-        f" good, run {way_out}"
+        f"{short}. Add one first, or lower n with `quorate bucket set` while all nodes are up. If the node is "
+        f"permanently lost, run {way_out}"
     )
 
 

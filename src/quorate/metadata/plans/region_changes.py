@@ -68,7 +68,7 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         return
     name, properties, regions = lost[0]
     staying = members_by_region(after.members)
-    text = f"only {' and '.join(map(shown_region, regions))} keeps {_format_names(lost)}"
+    text = f"only {' and '.join(map(shown_region, regions))} stores {_format_names(lost)}"
     target, room = max(staying.items(), key=lambda found: len(found[1]))
     n = properties.n
     if len(room) < n:
@@ -101,8 +101,8 @@ def check_unnamed(region: str, table: BucketTable) -> None:
     for name, properties in table.all_properties().items():
         if region in properties.region_names:
             raise CallerError(
-                f"a bucket names {region} as one of its regions. First run `quorate bucket set {bucket_argument(name)}"
-                f" regions={FOLLOW}`, and name the region again afterwards"
+                f"a bucket's `regions` setting includes {region}. First run `quorate bucket set "
+                f"{bucket_argument(name)} regions={FOLLOW}`, and name the region again afterwards"
             )
 
 
@@ -133,8 +133,8 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
             )
         else:
             found.append(
-                f"{name} keeps no data yet: n={n} needs {n} nodes in a region, and it has {len(members)}."
-                f" {shown_region(keeping[0])} serves the clients in {name}"
+                f"{name} stores no data yet: n={n} needs {n} nodes in a region, and it has {len(members)}. "
+                f"{shown_region(keeping[0])} serves the clients in {name}"
             )
     gone = " and ".join(shown_region(region) for region in before if region not in then)
     if gone:

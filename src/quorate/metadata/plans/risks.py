@@ -91,7 +91,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
                 risk = replace(risk, text=f"{risk.text} in {shown_region(region)}", remedy=remedy)
             found.append(risk)
     if len(found) > RISKS_MAX:
-        more = Risk(None, f"{len(found) - RISKS_MAX} more buckets are at risk", "Look at `quorate bucket list`.")
+        more = Risk(None, f"{len(found) - RISKS_MAX} more buckets are at risk", "See `quorate bucket list`.")
         found = [*found[:RISKS_MAX], more]
     return found
 

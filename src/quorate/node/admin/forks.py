@@ -65,7 +65,7 @@ class RingForks(Component):
     async def _keep_both(self) -> None:
         while self._waiting:
             other = self._waiting[0]
-            log.warning("ring version %d was decided twice: the changes of both are kept", other.version)
+            log.warning("two different rings were decided as version %d; their changes are merged", other.version)
             for _ in range(TRIES_MAX):
                 if self._view.serves and await self._merge_fork(other):
                     break
@@ -78,7 +78,7 @@ class RingForks(Component):
 
         def newer(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.version > other.version:
-                raise CallerError("the fork has ended")
+                raise CallerError("the conflicting rings have already been merged")
             return present.next_version()
 
         if rings.chain.confirmed.position <= other.position:
@@ -99,11 +99,17 @@ class RingForks(Component):
         lost_users = [name for name, user in theirs.users.items() if view.metadata.users.get(name) != user]
         if lost_users:
             names = ", ".join(lost_users[:USERS_SHOWN_MAX])
-            log.error("changes of these users were decided twice, and one of each is lost: %s. Check them", names)
+            log.error(
+                "two conflicting changes were made to each of these users, and one is lost: %s. Check them with "
+                "`quorate user list`",
+                names,
+            )
         if theirs.indexes != view.metadata.indexes:
-            log.error("a change of indexes was decided twice, and one may be lost. Check `quorate index list`")
+            log.error("two conflicting changes were made to indexes, and one may be lost. Check `quorate index list`")
         if theirs.ring.members != view.ring.members:
-            log.error("another change of members was decided as ring version %d, and is lost: repeat it", other.version)
+            log.error(
+                "a conflicting membership change was decided as ring version %d, and is lost. Repeat it", other.version
+            )
         return True
 
     async def _keep_bucket_epochs(self, theirs: ClusterMetadata) -> bool:
@@ -119,7 +125,7 @@ class RingForks(Component):
             if merged(present).bucket_epochs is present.bucket_epochs:
                 return True
         except CallerError as error:
-            log.error("buckets that the other decision has deleted or replaced are unchanged: %s", error)
+            log.error("a conflicting ring deleted or replaced these buckets, but they are kept unchanged: %s", error)
             return True
         return await self._decisions.decided(merged) is None
 
@@ -139,5 +145,5 @@ def lost_settings(present: BucketTable, other: BucketTable) -> dict[bytes, dict[
                 lost.setdefault(bucket, {})[name] = str(value).lower()
             else:
                 said = f"{name}={ours[name]} of bucket '{bucket.decode(errors='replace')}'"
-                log.warning("%s stays; the other decision was %s=%s", said, name, value)
+                log.warning("keeping %s; the conflicting ring had %s=%s", said, name, value)
     return lost

@@ -60,7 +60,9 @@ class LevelChanges(Component):
 
         def raised(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.transition is not None or present.ring.members != asked:
-                raise CallerError("the cluster is changing. Wait until `quorate transfers` shows no change")
+                raise CallerError(
+                    "a membership or bucket change is in progress. Wait until `quorate transfers` shows no change"
+                )
             return present.next_version().at_level(max(level, present.level))
 
         return await self._decisions.apply(raised) or self._document(supported)

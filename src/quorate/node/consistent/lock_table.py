@@ -40,7 +40,9 @@ from quorate.values.transactions.protocol import (
 
 _CHECK_INTERVAL_MS: Final = 250
 _PROGRAM_WAITS_MS: Final = 20
-_BUSY: Final = Failure("overloaded", "too many requests are waiting for a transaction on this key", [], 100)
+_BUSY: Final = Failure(
+    "overloaded", "too many requests are waiting for a transaction on this key; try again later", [], 100
+)
 _HELD: Final = Failure("overloaded", Code.KEY_HELD.value, [], 50)
 _FIRM_WAITS_MS: Final = 100
 _BACKING_UP: Final = Failure(

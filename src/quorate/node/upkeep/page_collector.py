@@ -195,7 +195,7 @@ class PageCollector(Component):
                     self._store.written.pop(key, None)
                     own[key] = self._store.logs.number
             except StorageError as error:
-                log.debug("the pages of %r are not collected now: %s", key, error)
+                log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
         await pause(self._ports, PAGES_KEPT_MS)
@@ -210,7 +210,7 @@ class PageCollector(Component):
                 if not self._store.logs.has_older(key, number):
                     await self._collect_one(key, guards[key], admitted)
             except (StorageError, msgspec.DecodeError) as error:
-                log.debug("the pages of %r are not collected now: %s", key, error)
+                log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             del guards[key]
 
     async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:

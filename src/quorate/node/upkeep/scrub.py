@@ -111,7 +111,7 @@ class Scrub(Component):
                 try:
                     await self._walk(range_of(start))
                 except StorageError as error:
-                    log.error("siblings in partition %d could not be looked for: %s", partition, error)
+                    log.error("could not check partition %d for leftover siblings: %s", partition, error)
         self._sweep.task.hurry()
 
     def on_ring(self) -> None:

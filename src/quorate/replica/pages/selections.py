@@ -25,7 +25,9 @@ from quorate.values.pages.page_set import PageSet, Selected, page_key
 from quorate.values.pages.selections import LongSelection, selecting
 
 _KEPT_PER_KEY: Final = 4
-_BUSY: Final = Failure("overloaded", "too many requests are waiting to scan a large collection", [], 100)
+_BUSY: Final = Failure(
+    "overloaded", "too many requests are waiting to scan a large collection; try again later", [], 100
+)
 _BROKEN: Final = Failure("unavailable", "internal error; see the node's log for details")
 
 _Reply = Callable[[Failure | None], None]

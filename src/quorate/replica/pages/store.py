@@ -166,7 +166,9 @@ class PageStore:
 
     def discard_damaged(self, key: bytes, page: bytes) -> None:
         self._count("records_damaged")
-        log.error("a page of a stored collection is damaged; another replica restores it if it can (key %r)", key)
+        log.error(
+            "a page of a stored collection is damaged, and will be repaired if another replica has it (key %r)", key
+        )
         self.remove(key, page)
         self._restore(key, [page])
 

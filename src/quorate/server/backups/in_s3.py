@@ -151,7 +151,7 @@ class S3PartWriter(Writer[ObjectStore]):
                 self.target.delete([mark])
             raise
         if self.id in own:
-            raise BackupFailed(f"{archive} has backup {self.id} already. Start another backup")
+            raise BackupFailed(f"{archive} already has a backup with the id {self.id}. Start another backup")
         self._check_order(archive)
         folder = f"files/{folder_of(self.node)}"
         sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
@@ -161,7 +161,7 @@ class S3PartWriter(Writer[ObjectStore]):
         try:
             self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
         except (CallerError, Unavailable) as error:
-            log.warning("the files of an interrupted backup stay until --keep removes them: %s", error)
+            log.warning("the files of an interrupted backup remain until --keep removes them: %s", error)
         for backup_id in reversed(own):
             with contextlib.suppress(StartupError, FileNotFoundError):  # It is damaged, so try the part before it.
                 files = archive.part(backup_id, folder_of(self.node)).files

@@ -33,4 +33,4 @@ def require_credentials(environment: Mapping[str, str]) -> None:
             f"or container role, or {_INSTANCE_ROLE}=true. To write a backup, every node must be started with them"
         )
     if environment.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
-        raise CallerError(f"AWS_EC2_METADATA_DISABLED forbids what {_INSTANCE_ROLE} asks for. Unset one of them")
+        raise CallerError(f"AWS_EC2_METADATA_DISABLED conflicts with {_INSTANCE_ROLE}. Unset one of them")

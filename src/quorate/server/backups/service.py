@@ -112,11 +112,16 @@ class BackupService:
             reply(Failure("caller", "this node is still removing old backups"))
             return
         if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_id(backup_id)):
-            reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and a time as its id"))
+            reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and an id such as 20261223T161500Z"))
             return
         if self._node.storage.stamps.missed:
             # This node may still have keys that were deleted after its snapshot, and a restore would revive them.
-            reply(Failure("unavailable", "this node is still comparing its data, which is from a snapshot; try later"))
+            reply(
+                Failure(
+                    "unavailable",
+                    "this node was restored from a snapshot, and is still comparing its data; try again later",
+                )
+            )
             return
         try:
             store = ObjectStore(folder) if folder.startswith(SCHEME) else None
@@ -166,7 +171,7 @@ class BackupService:
 
     def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
         if self._running() or self._is_pruning:
-            reply(Failure("caller", "this node is still writing or removing a backup"))
+            reply(Failure("caller", "this node is still writing or removing a backup; try again later"))
             return
         identity, members = self._identity, [member.name for member in self._node.ring().members]
 
@@ -235,7 +240,7 @@ class BackupService:
 
         def on_copied() -> None:
             if written.paused and not self._node.backup_pause.holds_for_backup:
-                raise BackupFailed("transactions went on before this node had copied its store. Start another backup")
+                raise BackupFailed("transactions resumed before this node had copied its store. Start another backup")
             written.pinned = True
 
         try:

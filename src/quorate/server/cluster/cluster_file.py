@@ -121,7 +121,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
                 return member
         known = ", ".join(member.name for member in self.ring.members)
         raise StartupError(
-            f"the cluster file knows no node '{name}'; it knows: {known}. If '{name}' was a member and lost its disk, "
+            f"the cluster file has no node named '{name}', only {known}. If '{name}' was a member and lost its disk, "
             "name the cluster.json in the data directory of a node that has run since it joined. A new node joins a "
             "running cluster: add --join HOST:PORT, the peer address of a member"
         )
@@ -163,7 +163,7 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
     try:
         ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
     except CallerError as error:
-        raise StartupError(f"cannot make a cluster: {error}") from None
+        raise StartupError(f"cannot create a cluster: {error}") from None
     return ClusterFile(
         settings.secret or secrets.token_hex(SECRET_BYTES),
         settings.password,

@@ -56,7 +56,10 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         parts = ["quorate detach", origin, name, *(f"{member}={peers[member]}" for member in sorted(peers))]
         cluster_id = hashlib.sha256("\n".join(parts).encode()).hexdigest()[:_ID_DIGITS]
         if identity.cluster_id not in (origin, cluster_id):
-            raise StartupError(f"the node in {path} was detached already, under another name or with other addresses")
+            raise StartupError(
+                f"the node in {path} has already been detached with another name or other addresses. Use the same "
+                "options again, or start from a new copy"
+            )
         if identity.engine != "memory":
             _convert_store(directory.store_path, cluster_id, peers)
         if cluster.cluster_id != cluster_id:

@@ -189,7 +189,7 @@ def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
 def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> ClusterFile:
     """`cluster` with the store's ring. Format 1 never updated the ring in the cluster file."""
     if ring.cluster_id != identity.cluster_id:
-        raise PeerError("its store belongs to another cluster than its identity.json")
+        raise PeerError("its store and its identity.json belong to different clusters")
     members = {member.number: member for member in of_value(ring).ring.members}
     if identity.number not in members or ring.position < cluster.founding().position:
         return cluster

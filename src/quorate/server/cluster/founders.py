@@ -116,5 +116,8 @@ class Founders:
         taken = {own.name: own.peer_address}
         taken |= {one.candidacy.name: at for at, one in self._present_candidates.items() if at != address}
         if candidacy.name in taken:
-            return f"is called '{candidacy.name}', as {taken[candidacy.name]} is. Start one of them with another --name"
+            return (
+                f"has the same name as {taken[candidacy.name]}: '{candidacy.name}'. Start one of them with another "
+                "--name"
+            )
         return ""

@@ -186,7 +186,7 @@ def _resume(
         )
     if configuration.engine and configuration.engine != identity.engine:
         raise StartupError(
-            f"data directory {path} was made with engine {identity.engine}, which cannot become "
+            f"data directory {path} uses the engine {identity.engine}, which cannot be changed to "
             f"{configuration.engine}; leave --engine out, or give an empty --data directory"
         )
     kept = read_cluster_file(directory.cluster_path)
@@ -197,8 +197,8 @@ def _resume(
         )
     if cluster.cluster_id != identity.cluster_id:
         raise StartupError(
-            f"data directory {path} belongs to cluster {identity.cluster_id}, and this is cluster "
-            f"{cluster.cluster_id}; a node never changes its cluster: give another --data directory"
+            f"data directory {path} belongs to cluster {identity.cluster_id}, not to cluster {cluster.cluster_id}. A "
+            "node cannot change its cluster: give another --data directory"
         )
     if given is not None and kept is not None and kept.cluster_id == given.cluster_id:
         # The file of --cluster may be older than the node's own copy, so compare their rings.
@@ -257,7 +257,7 @@ def _identify_new_directory(
         cluster, name = msgspec.structs.replace(given, addresses=None), configuration.name
         if not name:
             known = ", ".join(member.name for member in given.ring.members)
-            raise StartupError(f"a new node of a cluster file needs --name, one of: {known}")
+            raise StartupError(f"starting a new node with --cluster needs --name. Choose one of: {known}")
     if configuration.engine and configuration.engine != cluster.engine:
         raise StartupError(
             f"this cluster was made with engine {cluster.engine}; leave --engine out, or use --engine {cluster.engine}"

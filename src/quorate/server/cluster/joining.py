@@ -114,8 +114,8 @@ def check_membership(
     if not found:
         if alone:
             log.warning(
-                "no member answers at %s. %s is the only member of its cluster and does not join another: that takes "
-                "an empty --data directory",
+                "no member answers at %s. %s is the only member of its cluster and keeps running alone. To join "
+                "another cluster, use an empty --data directory",
                 *(places, identity.name),
             )
         return
@@ -138,7 +138,7 @@ def check_membership(
         return
     if any(proven and (elsewhere or cluster_id == identity.cluster_id) for cluster_id, proven in found.values()):
         raise StartupError(fault)
-    log.warning("%s starts, although an answer that nobody has proved says: %s", identity.name, fault)
+    log.warning("%s starts, despite an unauthenticated reply that reports: %s", identity.name, fault)
 
 
 async def _clusters_at(
@@ -372,7 +372,7 @@ class Waiting:
             return
         if self._other_secret:
             self._report(
-                f"refused by {', '.join(sorted(self._other_secret))}: there is another cluster secret. Start all nodes "
+                f"refused by {', '.join(sorted(self._other_secret))}: the cluster secrets differ. Start all nodes "
                 "with the same one. `quorate secret show --data DIR` prints it on the host of a member"
             )
         elif self._founders is not None:
@@ -403,7 +403,7 @@ class Waiting:
         if member is None or not ring.secrets or self._finished:
             return
         returns = member.id == reply.returns_as
-        what = "; its disk is empty, and the others fill it" if returns else ""
+        what = "; its disk is empty, so it copies its data from the other replicas" if returns else ""
         settings = application.settings
         cluster = joined_cluster(settings.password, settings.engine or "rocksdb", reply.ring, reply.grace_s)
         log.info("this node is member %d of cluster %s%s", member.number, cluster.cluster_id, what)

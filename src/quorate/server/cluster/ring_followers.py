@@ -65,7 +65,7 @@ class RingCopy:
                     await asyncio.to_thread(self._replace, wanted)
                     self.kept = wanted
                 except StartupError as error:
-                    log.warning("%s; the node's own store has the ring", error)
+                    log.warning("%s; the ring is still saved in the node's store", error)
         self._write_task = None
 
     def _replace(self, wanted: ClusterFile) -> None:

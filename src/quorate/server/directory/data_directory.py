@@ -307,7 +307,7 @@ def close_to_others(directory: Path) -> None:
     """
     closed = [path for path in _contents(directory) if _close(path)]
     if _close(directory) and closed:
-        log.warning("other users of this machine could read %s. Only its owner can now", directory)
+        log.warning("other users of this machine could read %s; access is now restricted to its owner", directory)
 
 
 def _contents(directory: Path) -> Iterator[Path]:

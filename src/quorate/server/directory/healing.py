@@ -171,7 +171,7 @@ class StoreHealing:
                     f"Restore them with `quorate restore --merge`, then delete {self._damaged_path}"
                 )
             await in_thread(partial(shutil.rmtree, self._damaged_path, ignore_errors=True))
-            log.info("the store has healed, and its damaged files were removed")
+            log.info("the store is fully repaired, and its damaged files were removed")
         node.storage.records.damage.lost_ranges = []
         return ""
 

@@ -187,8 +187,8 @@ class ClientTls:
     def _warn_of_optional(self) -> None:
         if self.optional and self._configuration.tls_client_ca:
             log.warning(
-                "tls_optional admits clients without TLS, and so without the certificate that tls_client_ca requires. "
-                "Remove tls_optional when all clients use TLS"
+                "tls_optional lets clients connect without TLS, and so bypass tls_client_ca. Remove tls_optional when "
+                "all clients use TLS"
             )
 
     def reload(self) -> None:
@@ -220,7 +220,7 @@ class ClientTls:
         if certificate.expires_soon() and now_s - self._warned_s >= _WARNING_INTERVAL_S:
             self._warned_s = now_s
             text = certificate.fault(now_s) or certificate.validity()
-            log.warning("%s: the node takes over the new file without a restart", text)
+            log.warning("%s: the node loads a renewed file without a restart", text)
 
 
 def peer_tls(configuration: NodeConfiguration) -> PeerTls:

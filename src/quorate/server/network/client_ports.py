@@ -152,7 +152,7 @@ async def drain(server: RespServer | HttpServer) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(empty.wait(), _POLL_INTERVAL_S)
     if left := waiting():
-        log.warning("%d %s did not take their replies in time", left, what)
+        log.warning("%d %s did not read their replies in time", left, what)
     elif clients:
         await asyncio.sleep(_LAST_BYTES_S)
     server.abort()

@@ -75,7 +75,7 @@ class TlsPort:
                 return
             # Usually there are too many open files. The client stays in the kernel's queue until the next try.
             except OSError as error:
-                log.warning("no clients are accepted for a second: %s", error.strerror)
+                log.warning("not accepting clients for one second: %s", error.strerror)
                 self._loop.remove_reader(self.listener)
                 self._pause = self._loop.call_later(_PAUSE_S, self._listen)
                 return

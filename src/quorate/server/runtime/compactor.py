@@ -105,7 +105,7 @@ class Compactor:
             if requested != self._served:
                 self._show({"state": "failed", "reason": str(error)})
             if time.monotonic() >= self._rest_until_s and not self._stopping:
-                log.warning("cannot give back disk space: %s", error)
+                log.warning("cannot free disk space: %s", error)
                 self._rest_until_s = time.monotonic() + AFTER_FAILURE_S
         self._served = requested
 

@@ -70,7 +70,7 @@ class LineWriter:
             self.dropped += 1
             return
         if self.dropped:
-            self._unwritten = b"(%d lines were dropped because nobody read them)\n" % self.dropped
+            self._unwritten = b"(%d lines were dropped because the output was not being read)\n" % self.dropped
             self.dropped = 0
         self._unwritten += line + b"\n"
         self._drain()

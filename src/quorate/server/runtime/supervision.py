@@ -67,7 +67,7 @@ class Supervision:
         try:
             said = msgspec.json.decode(line, type=SupervisorLine)
         except ValueError as error:
-            log.warning("a line on stdin is none of a supervisor's: %s", error)
+            log.warning("ignoring an invalid line from the supervisor on stdin: %s", error)
             return
         if said.do in ("cut", "heal"):
             log.warning("cut off from all peers" if said.do == "cut" else "no longer cut off")
@@ -82,7 +82,7 @@ class Supervision:
 
     def _ask(self, reply: Reply, **fields: Any) -> None:
         if len(self._waiting) >= QUESTIONS_MAX:
-            reply(LocalRefusal("unavailable", "too many such requests are waiting; try again"))
+            reply(LocalRefusal("unavailable", "too many requests are waiting for `quorate up`; try again"))
             return
         self._last_request_id += 1
         number = self._last_request_id

@@ -100,7 +100,7 @@ def apply_edits(before: bytes, edits: tuple[Edit, ...]) -> bytes:
     at = 0
     for begin, end, replacement in edits:
         if not at <= begin <= end <= len(before):
-            raise PeerError("a peer sent edits of a record that are not in order")
+            raise PeerError("a peer sent a record's edits out of order")
         pieces += [before[at:begin], replacement]
         at = end
     pieces.append(before[at:])

@@ -358,7 +358,7 @@ class ElementWrite:
             self._reset(name, list(elements_after(change, self._actor, self._counter, self.event.time)))
             self._last_counter = self._written[name][-1].counter
         else:
-            raise CallerError("a move lock must be the only change of its request")
+            raise CallerError("a request that locks a key for a move cannot make other changes")
         if not elements:
             return ADDED
         return CHANGED if read.value_of(self._written[name]) != self._value(elements) else UNCHANGED

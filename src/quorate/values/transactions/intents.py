@@ -152,7 +152,7 @@ def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
 def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     pending, intent = value.pending or _NOTHING_PENDING, step.intent
     if intent is None:
-        return Failure("caller", "the step has no intent")
+        return Failure("caller", "the transaction's prepare step contains no write")
     if pending.intent is not None:
         if pending.intent.transaction != intent.transaction:
             return REFUSED
@@ -184,7 +184,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if pending.intent is not None:
         return REFUSED
     if len(pending.commit_records) >= COMMIT_RECORDS_MAX:
-        return Failure("overloaded", "too many transactions on this key are unfinished", [], 100)
+        return Failure("overloaded", "too many transactions on this key are unfinished; try again later", [], 100)
     result = value.apply(request)
     if not isinstance(result, PutResult):
         return result

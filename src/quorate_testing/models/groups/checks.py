@@ -113,12 +113,12 @@ class Invariants:
             group, tail, durable = message.group, message.tail, self._durable[message.group]
             latest = self._latest.get(group, Tail())
             if tail.term == latest.term and tail.end < latest.end:
-                raise Violation(f"two histories: {tail.term} was used twice")
+                raise Violation(f"diverging logs: {tail.term} was used twice")
             if tail.term >= latest.term:
                 if tail.end < len(durable) or durable[tail.floor :] != list(tail.entries[: len(durable) - tail.floor]):
-                    raise Violation(f"two histories: {tail.term} lacks a durable entry")
+                    raise Violation(f"diverging logs: {tail.term} lacks a durable entry")
                 if group in self._closed and tail.end > len(durable):
-                    raise Violation(f"two histories: {tail.term} has an entry although its group is closed")
+                    raise Violation(f"diverging logs: {tail.term} has an entry although its group is closed")
                 self._latest[group] = tail
 
     def on_durable(self, group: Group, tail: Tail, last: int) -> None:
@@ -135,13 +135,13 @@ class Invariants:
             for node in replicas:
                 entries = [*inherited, *self._durable[group][: node.replica(group).applied]]
                 if node.is_complete(group) and _missing_keys(node.disks[-1], group, entries):
-                    raise Violation(f"missing record: node {node.number} counts as complete")
+                    raise Violation(f"missing record: node {node.number} counts as complete, but lacks a record")
             below = self._durable[group][: max(node.replica(group).tail.floor for node in replicas)]
             entries = below if ring.former and group in ring.groups else [*inherited, *below]
             trusted = [node for node in replicas if node is not wiped or _has_refilled(node, group)]
             lacking = [key for node in trusted for key in _missing_keys(node.disks[0], group, entries)]
             if any(lacking.count(key) >= group.majority for key in lacking):
-                raise Violation("missing record: it has left the tail, and no majority has synced it")
+                raise Violation("missing record: it was trimmed from the log before a majority had synced it")
 
     def _inherited_records(self, group: Group) -> list[Records]:
         earlier = sorted(one for one in self._durable if one.since < group.since)

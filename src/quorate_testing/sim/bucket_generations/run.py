@@ -212,7 +212,7 @@ class BucketSimulation:
             value = b"loaded %d" % edition
             self._model.writes.append(Write(key, value, 0, 0, edition))
             self._operator.order(partial(put, PutRequest(stored_bucket(BUCKET, staged), key, value)))
-        self._wait(lambda: not self._operator.pending, "a load is never stored")
+        self._wait(lambda: not self._operator.pending, "a bucket load never completed")
         return staged
 
     def _members_behind(self, version: int) -> int:

@@ -60,9 +60,9 @@ class SingleKeys:
         names = [b"other %d.%d" % (round_, index) for index in range(OTHER_BUCKETS)]
         for name in names:
             self._operator.order(partial(put, PutRequest(name, b"old", b"v")))
-        wait(lambda: not self._operator.pending, "a write is never done")
+        wait(lambda: not self._operator.pending, "a write never completed")
         self._operator.order(lambda node, reply: self._delete(names, node, reply))
-        wait(lambda: not self._operator.pending, "a delete is never done")
+        wait(lambda: not self._operator.pending, "a delete never completed")
         self._deleted += names
         self._expected_values.update({(name, b"old"): [] for name in names})
 
@@ -99,7 +99,7 @@ class SingleKeys:
         # An acknowledged write that is still in flight may leave a hint.
         wait(
             lambda: not any(map(_has_writes_to_send, nodes)),
-            "hints are never delivered",
+            "hints were never delivered",
         )
         expected, self._expected_values = dict(self._expected_values), {}
         wrong: dict[str, None] = {}
@@ -117,7 +117,7 @@ class SingleKeys:
 
         for name in expected:
             self._operator.order(partial(read, name))
-        wait(lambda: not self._operator.pending, "a read is never done")
+        wait(lambda: not self._operator.pending, "a read never completed")
         return list(wrong)
 
 

@@ -34,7 +34,8 @@ class Availability:
         if w == 1 or (enough and was_sound and self.is_healthy(node)):
             return [
                 Violation(
-                    Check.AVAILABILITY, f"n{node} refused a put with w={w}, and only n{self.victim} was out: {failure}"
+                    Check.AVAILABILITY,
+                    f"n{node} refused a put with w={w}, although only n{self.victim} was down: {failure}",
                 )
             ]
         return []

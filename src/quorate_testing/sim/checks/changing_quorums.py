@@ -42,6 +42,6 @@ def check_changing_buckets(history: History, observer: Observer, tombstones: Col
 def _violation(read: ReadEntry, write: WriteEntry, ack: Ack) -> Violation:
     return Violation(
         Check.STALE_READ,
-        f"a read of {read.storage_key!r} with the bucket's r, from {read.invoked_us} to {read.completed_us} µs, does "
-        f"not know write #{write.number}, acknowledged at {ack.completed_us} µs with the bucket's w",
+        f"a read of {read.storage_key!r} with the bucket's r, from {read.invoked_us} to {read.completed_us} µs, "
+        f"missed write #{write.number}, acknowledged at {ack.completed_us} µs with the bucket's w",
     )

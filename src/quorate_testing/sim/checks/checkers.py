@@ -345,7 +345,7 @@ def check_quorum_reads(
                         Violation(
                             Check.STALE_READ,
                             f"a read of {read.storage_key!r} with r={read.r}, from {read.invoked_us} to "
-                            f"{read.completed_us} µs, does not know {missed}, acknowledged before with w={w}",
+                            f"{read.completed_us} µs, missed {missed}, which had been acknowledged with w={w}",
                         )
                     )
     return violations
@@ -387,7 +387,7 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
             writer[write.storage_key, write.value] = write
         if write.outcome == FAILED and observer.dots_of(write):
             violations.append(
-                Violation(Check.FAILED_WRITE, f"write {_name(write)} was reported as not done and is on a disk")
+                Violation(Check.FAILED_WRITE, f"write {_name(write)} was reported as not done, but is stored on a disk")
             )
     answers = [(read.storage_key, read.siblings) for read in history.reads]
     answers += [(key, [s for s in record.siblings if s.kind != TOMBSTONE]) for key, record in finals.items()]
@@ -427,7 +427,7 @@ def check_listings(
         for key in listing.keys:
             if key not in known:
                 violations.append(
-                    Violation(Check.LISTING, f"{key!r} was listed in {listing.bucket!r} and never written")
+                    Violation(Check.LISTING, f"{key!r} was listed in {listing.bucket!r} but was never written")
                 )
         for key, stored_key in known.items():
             verdict = _must_be_listed(listing, writes[stored_key], history, observer, n)

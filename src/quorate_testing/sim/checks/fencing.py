@@ -67,4 +67,4 @@ class FenceCheck:
             return  # Each write gets a reply of its own.
         machine = self._cluster.machines[member]
         if machine.broken:
-            self.violations.append(Violation("fence", f"n{member} said {message} after its disk had failed"))
+            self.violations.append(Violation("fence", f"n{member} sent {message} after its disk had failed"))

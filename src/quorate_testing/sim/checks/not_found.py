@@ -66,6 +66,6 @@ def _violation(read: ReadEntry, write: WriteEntry, ack: Ack, dot: Dot) -> Violat
     return Violation(
         Check.NOT_FOUND,
         f"a read of {read.storage_key!r} with r={read.r}, from {read.invoked_us} to {read.completed_us} µs, found "
-        f"nothing, and does not know {dot} of write #{write.number}, which {ack.write_replicas} replicas held at "
+        f"nothing, and missed {dot} of write #{write.number}, which {ack.write_replicas} replicas held at "
         f"{ack.completed_us} µs",
     )

@@ -40,5 +40,8 @@ def check_copies(metadata: ClusterMetadata) -> list[Violation]:
     if metadata.ring.transition is not None or copies >= copies_for(hosts):
         return []
     return [
-        Violation(Check.PLACEMENT, f"there are {hosts} hosts, and n is {copies} by itself ({metadata.ring.version})")
+        Violation(
+            Check.PLACEMENT,
+            f"there are {hosts} hosts, but the default n is {copies} (ring version {metadata.ring.version})",
+        )
     ]

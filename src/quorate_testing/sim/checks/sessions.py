@@ -375,7 +375,7 @@ class _Causality:
                 else:
                     missed = self._missed_dots(key, clock, context, where)
                     wrong = bool(missed)
-                    text = f"does not know {missed}"
+                    text = f"lacks {missed}"
                 if wrong and source not in blamed:
                     blamed.append(source)
                     self._report(write, answer, text)

@@ -83,11 +83,11 @@ def check_write_order(
                 check.replaced.setdefault((key, sibling.dot), []).append(one)
     for key, final in finals.items():
         for sibling in representatives(final.siblings):
-            check.check_returned(key, sibling.dot, n, AT_THE_END_US, "stands in the end")
+            check.check_returned(key, sibling.dot, n, AT_THE_END_US, "is still present at the end")
     for read in history.reads:
         if read.strict and read.r >= quorum_min:
             for sibling in read.siblings:
-                text = f"was answered to a read with r={read.r} from {read.invoked_us} µs"
+                text = f"was returned by a read with r={read.r} from {read.invoked_us} µs"
                 check.check_returned(read.storage_key, sibling.dot, read.r, read.invoked_us, text)
     return check.violations, check.asked
 

@@ -151,7 +151,7 @@ class DaySkipper:
         elif polls:
             self._skip(steps, away)
         else:
-            self._note("days withheld", "somebody is paused, or does not come to rest")
+            self._note("days withheld", "a node is paused, or requests are still in flight")
             self._bring_back(away)
 
     def _other_nodes_are_running(self, away: Collection[int]) -> bool:
@@ -168,7 +168,7 @@ class DaySkipper:
         self._cluster.pass_days(by_ms)
         self._note("days passed", f"{by_ms // 1000} s")
         if len(away) > 1:
-            self._note("a rack is away for days", f"{by_ms // 1000} s")
+            self._note("a rack is offline for days", f"{by_ms // 1000} s")
         self.skipping = False
         self._workload.resume()
         assert self._rng is not None

@@ -95,7 +95,7 @@ class HostFaults:
     def _lose_disks(self, workers: list[int], fault: FaultInstance) -> None:
         scene = self._fault_context
         if not all(self._cluster.machines[worker].up for worker in workers) or not scene.can_lose_host(workers):
-            scene.withheld(fault, "loss of disks", f"the others cannot do without {workers}")
+            scene.withheld(fault, "loss of disks", f"the other nodes lack data or votes without {workers}")
             return
         for worker in workers:
             self._processes.lose_disk(worker, fault.rng)

@@ -128,7 +128,7 @@ class Faults:
         if what:
             self.scene.trace_action(fault, kind, what)
         else:
-            self.scene.withheld(fault, kind, "not now, or no victim whose data others hold")
+            self.scene.withheld(fault, kind, "not possible now, or every candidate has data that no other node holds")
 
     def _schedule_days(self) -> None:
         """Schedule the scenarios in which days pass, one after the other."""

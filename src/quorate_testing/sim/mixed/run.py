@@ -61,7 +61,7 @@ SIZES: Final = ((3,), (3,), (4,), (5,))
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
-KEYS_CHECKED: Final = "keys judged by the model"
+KEYS_CHECKED: Final = "keys checked against the model"
 CARTS: Final = "carts on the small side of a partition"
 BETWEEN_SKEWS_MS: Final = 100
 """After this long, every node's clock has passed the time that any other showed."""
@@ -242,8 +242,8 @@ class MixedSimulation:
             self._flush(flush.rng)
         for place, subject in enumerate(self._subjects if not flush else ()):
             self._start_clients(f"k{100 * number + place}", subject)
-        self._wait(lambda: not self._busy, "a request is never answered")
-        self._wait(lambda: not self._outage_left_ms(), "an outage never ends")
+        self._wait(lambda: not self._busy, "a request was never answered")
+        self._wait(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
         clients.round += 2  # A conversion ends in between.
@@ -258,7 +258,7 @@ class MixedSimulation:
             for subject in self._subjects:
                 requests = self._traffic(subject, act.rng).about_to_expire()
                 self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
-            self._wait(lambda: not self._busy, "a request is never answered")
+            self._wait(lambda: not self._busy, "a request was never answered")
             self._settle()
 
     def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
@@ -317,7 +317,7 @@ class MixedSimulation:
         rng, cluster = act.rng, self.cluster
         moves = draw_moves(rng, [*self._buckets, Bucket(TWINS, ("none",))], region, number)
         created = [self._call(self._any_node(rng), [move.creation()]) for move in moves]
-        self._wait(lambda: all(created), "a request is never answered")
+        self._wait(lambda: all(created), "a request was never answered")
         moves = [move for move, replies in zip(moves, created, strict=True) if replies[0] in ("OK", 1)]
         self._wait_for_replicas(moves)
         for (source, target), link in cluster.network.links.items():
@@ -331,18 +331,18 @@ class MixedSimulation:
 
     def _check_last_moves(self, moves: dict[Move, list[Any]]) -> None:
         rng = self._streams.stream("last moves")
-        self._wait(lambda: all(moves.values()), "a move is never answered")
+        self._wait(lambda: all(moves.values()), "a move was never answered")
         self._wait_for_replicas(list(moves))
         for move, (reply,) in moves.items():
             found = self._call(self._any_node(rng), move.reads())
-            self._wait(partial(bool, found), "a read is never answered")
+            self._wait(partial(bool, found), "a read was never answered")
             self._reached_counts[LAST_MOVES] = self._reached_counts.get(LAST_MOVES, 0) + 1
             if problem := move.problem(reply, found):
                 self._violations.append(Violation("model", problem))
 
     def _wait_for_replicas(self, moves: list[Move]) -> None:
         names = [name for move in moves for name in move.names()]
-        self._wait(lambda: all(map(self._replicas_agree, names)), "replicas never become equal")
+        self._wait(lambda: all(map(self._replicas_agree, names)), "the replicas never converged")
 
     def _call(self, number: int, pipeline: list[Words]) -> list[Any]:
         """Send commands that belong to no subject. The list will hold their replies."""
@@ -368,7 +368,10 @@ class MixedSimulation:
         for source, target in cluster.network.links:
             if (source in side) != (target in side):
                 cluster.network.block(source, target)
-        self._wait(lambda: all(self._usable_peers(one) == set(side) - {one} for one in side), "a cut is not noticed")
+        self._wait(
+            lambda: all(self._usable_peers(one) == set(side) - {one} for one in side),
+            "a network partition was never detected",
+        )
         self._expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
         self._links.heal()
         self._settle()
@@ -384,7 +387,7 @@ class MixedSimulation:
         """Send each command to any of these nodes, and compare its reply."""
         for words, expected in steps:
             replies = self._call(rng.choice(numbers), [words])
-            self._wait(partial(bool, replies), "a request is never answered")
+            self._wait(partial(bool, replies), "a request was never answered")
             reply = as_in_model(words, replies[0])
             if reply != expected:
                 self._violations.append(
@@ -634,7 +637,7 @@ class MixedSimulation:
                 self._start_client(
                     subject, iter([Request((FULL_READ,))]), region, SeededRng(rng.below(1 << 31)), (0.0,)
                 )
-        self._wait(lambda: not self._busy, "a read is never answered")
+        self._wait(lambda: not self._busy, "a read was never answered")
 
     # Waiting.
 

@@ -164,7 +164,9 @@ class Observer:
                 self.lifetimes_changed[key, sibling.dot] = True
             elif known != sibling:
                 self.violations.append(
-                    Violation("dot", f"{key!r}: the dot {sibling.dot} stands for {known} and for {sibling}")
+                    Violation(
+                        "dot", f"{key!r}: the dot {sibling.dot} identifies two different writes, {known} and {sibling}"
+                    )
                 )
 
     def _new_dot(

@@ -150,5 +150,5 @@ def _event_seen(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
 
 def _check_linearizable(operations: list[Operation]) -> RegisterVerdict:
     if any(operation.value == UNKNOWN_EVENT for operation in operations):
-        return RegisterVerdict(UNDECIDED, "a read saw an event that no disk has shown")
+        return RegisterVerdict(UNDECIDED, "a read returned a write that was never stored on any disk")
     return check_zones(operations)

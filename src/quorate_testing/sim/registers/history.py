@@ -111,11 +111,15 @@ def constraining_operations(operations: Sequence[Operation]) -> list[Operation]:
         if operation.ends_us < operation.invoked_us:
             raise ValueError(f"an operation completes before it is invoked: {operation.text()}")
         if operation.outcome == OK and operation.completed_us is None:
-            raise ValueError(f"an operation is ok and does not complete: {operation.text()}; say that it is unknown")
+            raise ValueError(
+                f"an operation is marked ok but has no completion time: {operation.text()}; mark it as unknown"
+            )
         if operation.kind == WRITE and operation.value is None:
-            raise ValueError(f"a write of None, which is the value in the beginning: {operation.text()}")
+            raise ValueError(f"None cannot be written, because it is the initial value: {operation.text()}")
         if operation.outcome == UNKNOWN and not operation.swapped:
-            raise ValueError(f"an operation answered, so its outcome is known: {operation.text()}; say that it is ok")
+            raise ValueError(
+                f"an operation has a completion time but is marked unknown: {operation.text()}; mark it as ok"
+            )
         if operation.outcome != FAILED and not (operation.kind == READ and operation.outcome == UNKNOWN):
             kept.append(operation)
     return kept

@@ -95,13 +95,15 @@ def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
     reads: dict[Value, list[Operation]] = {}
     for operation in said:
         if operation.kind == CAS:
-            return RegisterVerdict(UNDECIDED, f"zones cannot judge a compare-and-set: {operation.text()}", (operation,))
+            return RegisterVerdict(
+                UNDECIDED, f"the zone algorithm cannot check a compare-and-set: {operation.text()}", (operation,)
+            )
         if operation.kind == READ:
             reads.setdefault(operation.value, []).append(operation)
         elif operation.value in writes:
             twice = (writes[operation.value], operation)
             return RegisterVerdict(
-                UNDECIDED, f"zones cannot judge a value that is written twice: {_show(twice)}", twice
+                UNDECIDED, f"the zone algorithm cannot check a value that is written twice: {_show(twice)}", twice
             )
         else:
             writes[operation.value] = operation

@@ -77,7 +77,7 @@ def run_batch(seeds: Iterable[int], options: SimOptions, jobs: int, hash_seed: i
 
 def lost_run_outcome(seed: int, why: str) -> Outcome:
     """Return the outcome of a run whose process died or hung."""
-    return Outcome(seed, "", 0, 0, "", {}, {}, [Violation("exception", f"{why}; run it alone to see more")])
+    return Outcome(seed, "", 0, 0, "", {}, {}, [Violation("exception", f"{why}; run this seed alone for details")])
 
 
 def run_twice(seeds: Iterable[int], options: SimOptions, jobs: int) -> Iterator[tuple[Outcome, Difference | None]]:
@@ -129,7 +129,7 @@ def events_of(task: Task) -> Events:
 
 
 def _first_difference(first: Events, second: Events) -> str:
-    for number, (one, other) in enumerate(zip_longest(first, second, fillvalue=("", "(no event any more)")), start=1):
+    for number, (one, other) in enumerate(zip_longest(first, second, fillvalue=("", "(no further event)")), start=1):
         if one != other:
             return f"event {number} is «{one[1].strip()}» and «{other[1].strip()}»"
     return "the two runs were equal when they were repeated"

@@ -125,7 +125,7 @@ def idle_reason(outcome: Outcome, options: SimOptions) -> str:
     if options.workload == "mixed":
         return ""  # Some seeds have no faults on purpose.
     if options.faults and not injected_count(outcome.faults):
-        return "no fault happened although faults were enabled"
+        return "no fault was injected, although faults were enabled"
     if options.faults and not any(times for name, times in outcome.reached.items() if name not in PLAIN):
         return "no node counted anything but plain requests"
     return ""

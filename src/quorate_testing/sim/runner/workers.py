@@ -137,7 +137,7 @@ class Workers(Generic[Task, Result]):
                 found[index] = result
 
     def _result_of(self, worker: _Worker, ready: bool) -> Result | WorkerLost:
-        reason = f"was ended, as it took longer than {self._limit_s:.0f} s"
+        reason = f"was killed after exceeding the time limit of {self._limit_s:.0f} s"
         if ready:
             try:
                 result = cast(Result, worker.connection.recv())
@@ -150,7 +150,9 @@ class Workers(Generic[Task, Result]):
         self._workers.remove(worker)
         self._lost_in_a_row += 1
         if self._lost_in_a_row == LOST_IN_A_ROW_MAX:
-            raise WorkerLost(f"{LOST_IN_A_ROW_MAX} processes in a row have ended; the last one {reason}, see above")
+            raise WorkerLost(
+                f"{LOST_IN_A_ROW_MAX} worker processes in a row have died; the last one {reason}. See the output above"
+            )
         return WorkerLost(f"the process that ran it {reason}")
 
     def close(self) -> None:

@@ -267,7 +267,7 @@ class Dispatcher:
                 store.change_expiry(request, reply)
             elif loop.now_us - attempt.invoked_us > request.timeout_ms * 1000:
                 # The real server does the same, because the Python clients send each write with a timestamp.
-                reply(Failure("unavailable", "the write was on its way for longer than its time limit"))
+                reply(Failure("unavailable", "the write was in flight for longer than its time limit"))
             else:
                 store.put(request, reply)
 

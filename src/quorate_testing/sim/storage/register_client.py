@@ -277,5 +277,5 @@ def check_registers(history: RegisterHistory) -> tuple[list[Violation], dict[str
         judgement = search(operations, STATES_MAX)
         counts[judgement.verdict] += 1
         if judgement.verdict == NOT_LINEARIZABLE:
-            violations.append(Violation(CHECK, f"{storage_key!r} is no register: {judgement.explanation}"))
+            violations.append(Violation(CHECK, f"{storage_key!r} is not linearizable: {judgement.explanation}"))
     return violations, counts

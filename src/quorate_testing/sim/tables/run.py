@@ -130,7 +130,7 @@ class TableSimulation(Phases[TableLoad]):
 
     def _heal(self) -> None:
         cluster = self.cluster
-        self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")
+        self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
         self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
         self.wait(
             lambda: not cluster.copies.hint_counts() and not cluster.bootstrap(),
@@ -150,4 +150,4 @@ class TableSimulation(Phases[TableLoad]):
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + 1000 * AUDIT_INTERVAL_MS * len(results))
             self.load.begin(attempt(self._rng), results.append)
-            self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")
+            self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")

@@ -101,7 +101,7 @@ class Table:
         if reply is None:
             return self._count_answer("multi", Answer(FAILED))
         if isinstance(reply, list) and any(isinstance(one, hiredis.ReplyError) for one in reply):
-            self.report_violation("reply", f"a transaction was done in part: {commands} → {reply}")
+            self.report_violation("reply", f"a transaction was only partly applied: {commands} → {reply}")
             return Answer(UNKNOWN)
         return self._answer("multi", commands, reply)
 

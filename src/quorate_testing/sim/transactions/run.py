@@ -99,7 +99,7 @@ class TransactionSimulation(Phases[Load]):
         self.load.on_transaction = begin
 
     def _heal(self) -> None:
-        self.wait(lambda: not self.load.turns_in_flight, "a request is never answered")
+        self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
         converted = self._rng.choice(BUCKETS)
         if self._has_feature(CONVERSION):  # The faults have just ended, so intents and marks are left.
             for conflicts in ("lww", "none"):
@@ -148,7 +148,7 @@ class TransactionSimulation(Phases[Load]):
         buckets = node.view.metadata.buckets.all_properties().items()
         others = [name.decode() for name, one in buckets if one.serialised and not name.decode().endswith(LAST)]
         node.force([node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others)))
-        self.wait(lambda: bool(replies), "a force is never answered")
+        self.wait(lambda: bool(replies), "a forced ring change was never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
         held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
         left = [key for key, one in zip(keys, held, strict=True) if one is not None and lives(one, 0)]
@@ -184,5 +184,5 @@ class TransactionSimulation(Phases[Load]):
         results: list[bool] = []
         ready = [number for number in self.cluster.awaited() if self.cluster.machines[number].ready]
         self.load.converse(self._rng.choice(ready), dialogue, results.append, suffix)
-        self.wait(lambda: bool(results), "a request is never answered")
+        self.wait(lambda: bool(results), "a request was never answered")
         return results[0]

@@ -73,7 +73,7 @@ def test_each_backup_command_reaches_the_store() -> None:
         (["KV.BACKUP", "START", "/b", "../../etc"], "id"),
         (["KV.BACKUP", "START", "", "20261223T161500Z"], "path"),
         (["KV.BACKUP", "START", "/b", "20261223T161500Z", "NOW"], "takes START"),
-        (["KV.BACKUP", "PRUNE", "/b", "0"], "number to keep"),
+        (["KV.BACKUP", "PRUNE", "/b", "0"], "number of backups to keep"),
         (["KV.RESTORE", "BEGIN", "-1"], "epoch"),
         (["KV.RESTORE", "BEGIN", "1", "a:b"], "bucket"),
         (["KV.RESTORE", "RECORDS", "a:b"], "pairs"),

@@ -228,7 +228,7 @@ def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]
         pytest.param("return " + "ARGV or " * 50_000 + "1", "a script can contain at most", id="long chain"),
         ("_G.x = 1", "Attempt to modify a readonly table"),
         ("rawset(_G, 'x', 1)", "Attempt to modify a readonly table"),
-        ("\x1bLua", "a script is text, not compiled Lua"),
+        ("\x1bLua", "compiled Lua is not supported"),
         ("return", ""),
         ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
         ("return redis.call('FLUSHDB')", "not allowed from script"),

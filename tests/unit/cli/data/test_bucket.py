@@ -61,7 +61,7 @@ def test_an_applied_change_is_shown(cluster: Buckets, capfd: pytest.CaptureFixtu
 
 @pytest.mark.parametrize(
     ("value", "text"),
-    [("lww", "only the one written last"), ("siblings", "are kept from now on"), ("none", "only the latest is kept")],
+    [("lww", "keep only the latest one"), ("siblings", "are kept from now on"), ("none", "keep only the latest one")],
 )
 def test_the_effect_on_siblings_is_explained(
     value: str, text: str, cluster: Buckets, capfd: pytest.CaptureFixture[str]

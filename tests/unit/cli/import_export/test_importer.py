@@ -239,7 +239,7 @@ def test_a_journal_is_valid_only_for_its_own_file_bucket_key_field_and_cluster(t
     ):
         wanted: dict[str, Any] = {"body": body, "cluster": "one", **changed}
         with pytest.raises(
-            CallerError, match=f"interrupted import {message}. Finish that one, or start over with --res"
+            CallerError, match=f"interrupted import {message}. Finish that import, or start over with --res"
         ):
             open_journal(tmp_path, **wanted)
         open_journal(tmp_path, restart=True, **wanted)

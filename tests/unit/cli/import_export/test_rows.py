@@ -76,7 +76,7 @@ def test_invalid_json_rows_are_rejected_by_line_number_and_the_import_continues(
 def test_an_endless_line_is_skipped_within_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Rows, "bytes_max", 64)
     text = '{"id": "a"}\n' + '{"id": "' + "x" * 500 + '"}\n{"id": "b"}\n'
-    assert summary(read_json(text)) == [(1, "a"), (2, "the row has 64 bytes or more"), (3, "b")]
+    assert summary(read_json(text)) == [(1, "a"), (2, "the row exceeds the limit of 64 bytes"), (3, "b")]
 
 
 def test_a_byte_order_mark_is_not_part_of_the_first_row() -> None:

@@ -38,7 +38,7 @@ def test_plan_only_shows_the_plan_and_changes_nothing(cluster: Cluster, capfd: p
     assert ["n1", "n4", "16"] in rows
     assert "plan p1: n4 joins (made for ring version 1)" in out
     assert (
-        "16 of 64 partitions get another owner (at least 15 must); 48 copies of partitions are made, about 5.0 MiB"
+        "16 of 64 partitions get a new owner (the minimum is 15); 48 copies of partitions are made, about 5.0 MiB"
         in out
     )
     assert "warning: mind this" in out

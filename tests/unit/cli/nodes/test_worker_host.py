@@ -206,8 +206,8 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
          "peer_listen and client_listen would both use 127.0.0.1:18003: 4 workers .* at least 4 apart"),
         ({"client_listen": "127.0.0.1:65535", "workers": 2}, "worker 2 would need port 65536, above 65535"),
         ({"cluster": "cluster.json", "workers": 2}, "Add --name"),
-        ({"name": "a/b", "workers": 2}, "cannot be a host's name"),
-        ({"name": "n" * 63, "workers": 2}, "cannot be a host's name"),
+        ({"name": "a/b", "workers": 2}, "is not a valid host name"),
+        ({"name": "n" * 63, "workers": 2}, "is not a valid host name"),
         ({"workers": WORKERS_MAX + 1}, "workers must be from 1 to 64; got 65"),
     ],
 )  # fmt: skip

@@ -236,7 +236,7 @@ def test_a_silent_peer_costs_one_timeout() -> None:
     cluster = diverged(seed=4, count=20)
     cluster.muted = {2}
     figures = exchange(cluster, 1, 2)
-    assert figures.ended_because == "no answer in time"
+    assert figures.ended_because == "the peer did not answer in time"
     assert figures.compared == 0
 
 

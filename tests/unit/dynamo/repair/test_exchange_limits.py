@@ -285,13 +285,13 @@ def with_answers(
 def test_a_reply_that_does_not_match_the_request_ends_the_exchange(covered: bytes) -> None:
     keys = 10 * EXCHANGE_KEYS_MAX if covered == b"\xff" else 40
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, covered=covered), keys)
-    assert exchange(cluster, 1, 2).ended_because == "the peer answered beyond what it was asked"
+    assert exchange(cluster, 1, 2).ended_because == "the peer's reply covers keys outside the requested range"
     assert len(sent(cluster, LeafKeys, ChosenKeys)) == 1
 
 
 def test_an_answer_with_an_unknown_status_ends_the_exchange() -> None:
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, status=99))
-    assert exchange(cluster, 1, 2).ended_because == "the peer answers with the unknown status 99"
+    assert exchange(cluster, 1, 2).ended_because == "the peer replied with the unknown status 99"
 
 
 def test_a_record_of_another_partition_is_refused() -> None:
@@ -358,7 +358,7 @@ def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster
 
 def test_a_node_that_stops_sends_no_more() -> None:
     _, reason = interrupted(lambda cluster: cluster.nodes[1].ports.tasks.stop())
-    assert reason == "this node stops"
+    assert reason == "this node is stopping"
 
 
 def test_a_node_that_is_fenced_sends_no_more() -> None:

@@ -109,8 +109,8 @@ def test_three_replicas_on_three_hosts_differ_only_in_their_order() -> None:
         ([member(1), member(2), member(3)], 2, 3, "3 members need at least as many partitions"),
         ([member(1)], 8, 0, "n must be from 1"),
         ([member(1)], 8, 17, "n must be from 1"),
-        ([member(0)], 8, 3, "a member's number is from 1"),
-        ([member(1 << 16)], 8, 3, "a member's number is from 1"),
+        ([member(0)], 8, 3, "a member's number must be from 1"),
+        ([member(1 << 16)], 8, 3, "a member's number must be from 1"),
         ([member(1), msgspec.structs.replace(member(2), number=1)], 8, 3, "two members have the number 1"),
         ([member(1), msgspec.structs.replace(member(2), id=member(1).id)], 8, 3, "two members have the id"),
         ([member(1), msgspec.structs.replace(member(2), name="n1")], 8, 3, "two members are named 'n1'"),
@@ -134,7 +134,7 @@ def test_the_number_of_partitions_never_changes() -> None:
     ("owners", "message"),
     [
         ([1, 2, 3, 1, 2, 3, 1, 1], "'n1' would own 4 of 8 partitions"),
-        ([1, 2, 3, 1, 2, 3, 1, 9], "numbers that no member has: \\[9\\]"),
+        ([1, 2, 3, 1, 2, 3, 1, 9], "unknown member numbers: \\[9\\]"),
     ],
 )
 def test_an_unbalanced_plan_is_refused_with_the_reason(owners: list[int], message: str) -> None:

@@ -157,7 +157,7 @@ def test_one_attempt_cannot_propose_two_rings() -> None:
     one = ring(1)
     voter = chain(2, one)
     vote(voter, one, Ballot(1, 1), ring(2, body=b"a"))
-    with pytest.raises(PeerError, match="two rings in one attempt"):
+    with pytest.raises(PeerError, match="two different rings with the same ballot"):
         voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), ring(2, body=b"b")))
 
 

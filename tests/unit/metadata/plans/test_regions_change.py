@@ -89,7 +89,7 @@ def test_a_region_does_not_leave_if_the_others_are_too_small_for_the_data() -> N
     cluster.wait_to_join(4, region="us")
     plan = cluster.plan(1, JOIN)
     assert plan["consequences"] == [
-        "us keeps no data yet: n=3 needs 3 nodes in a region, and it has 1. eu serves the clients in us"
+        "us stores no data yet: n=3 needs 3 nodes in a region, and it has 1. eu serves the clients in us"
     ]
     cluster.begin(1, JOIN)
     cluster.until_steady()

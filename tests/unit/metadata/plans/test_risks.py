@@ -80,7 +80,7 @@ def test_status_warns_until_a_lost_disk_is_filled() -> None:
 
     assert warnings() == []
     come_back_empty(nodes, 2)
-    assert warnings() == ["the copies on n2 are still being made"]
+    assert warnings() == ["the replicas on n2 are still being filled"]
     nodes.world.run(30_000)
     assert warnings() == []
 

@@ -174,7 +174,7 @@ def test_invalid_changes_are_refused() -> None:
         ("n=3 needs 3 nodes, and only 2 would remain", lambda: plan_leave(ring, [2], [DEFAULT])),
         ("n=3 needs 3 hosts, and only 2 would remain", lambda: plan_replace(ring, [2], [on_host(4, "h1")], [DEFAULT])),
         ("was removed from this cluster", lambda: plan_join(gone, [clone(member(5), id=f"{2:032x}")], [DEFAULT])),
-        ("never used twice", lambda: plan_join(gone, [clone(member(2), id="f" * 32)], [DEFAULT])),
+        ("cannot be reused", lambda: plan_join(gone, [clone(member(2), id="f" * 32)], [DEFAULT])),
         ("is already a member", lambda: plan_join(ring, [clone(member(4), id=f"{2:032x}")], [DEFAULT])),
         (
             "exists; start the new node with another",

@@ -51,13 +51,13 @@ def test_two_concurrent_changes_both_succeed() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("end", ["finished", "taken back", "forced"])
+@pytest.mark.parametrize("end", ["finished", "aborted", "forced"])
 def test_users_survive_all_other_metadata_changes(end: str) -> None:
     cluster = MembershipCluster(4)
     set_user(cluster, 1, "shop")
     cluster.begin(1, MembershipChange("leave", "n4"))
     assert isinstance(set_user(cluster, 2, "ops"), Admin), "also while a plan is under way"
-    if end == "taken back":
+    if end == "aborted":
         cluster.abort(1)
     elif end == "forced":
         cluster.kill(4)

@@ -34,7 +34,7 @@ def test_a_fork_keeps_one_of_two_conflicting_decisions_and_reports_both(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     assert lost_settings(table((b"a", {"ttl": "5"})), table((b"a", {"ttl": "9"}))) == {}
-    assert "ttl=5 of bucket 'a' stays; the other decision was ttl=9" in caplog.text
+    assert "keeping ttl=5 of bucket 'a'; the conflicting ring had ttl=9" in caplog.text
 
 
 def ring_after(base: RingValue, bucket: bytes) -> RingValue:

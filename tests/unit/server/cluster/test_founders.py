@@ -77,8 +77,8 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
         ({"peers": PEERS[:2]}, "only h3 has nothing, and only h1 has h3:7601"),
         ({"weight": 0}, "cannot be a member: a weight must be from 1"),
         ({"peer_address": "h4:7601"}, "is h3, whose address is h4:7601"),
-        ({"name": "h1"}, "is called 'h1', as h1:7601 is. Start one of them with another --name"),
-        ({"name": "h2"}, "is called 'h2', as h2:7601 is"),
+        ({"name": "h1"}, "has the same name as h1:7601: 'h1'. Start one of them with another --name"),
+        ({"name": "h2"}, "has the same name as h2:7601: 'h2'"),
     ],
 )
 def test_mismatched_settings_are_named_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:

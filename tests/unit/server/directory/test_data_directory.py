@@ -147,13 +147,13 @@ def test_a_directory_with_another_name_cluster_id_or_engine_is_refused(tmp_path:
     assert "belongs to node n2, not to n3" in settle_error(data, name="n3", cluster=str(tmp_path / "one.json"))
     assert "belongs to cluster cccc" in settle_error(data, cluster=str(tmp_path / "other.json"))
     assert "which the cluster file does not know" in settle_error(data, cluster=str(tmp_path / "stranger.json"))
-    assert "was made with engine rocksdb" in settle_error(data, engine="memory")
+    assert "uses the engine rocksdb" in settle_error(data, engine="memory")
     assert (data / "identity.json").read_bytes() == before
 
 
 def test_the_error_for_an_unknown_node_name_lists_the_known_names(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
-    assert "it knows: n1, n2" in settle_error(tmp_path / "x", name="n7", cluster=str(tmp_path / "cluster.json"))
+    assert "only n1, n2" in settle_error(tmp_path / "x", name="n7", cluster=str(tmp_path / "cluster.json"))
     assert "one of: n1, n2" in settle_error(tmp_path / "x", cluster=str(tmp_path / "cluster.json"))
     assert not (tmp_path / "x" / "identity.json").exists()
 
@@ -230,7 +230,7 @@ def test_a_member_starts_even_if_its_join_addresses_do_not_answer(
     standing = begin(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
     directory.close()
     check_membership([f"127.0.0.1:{free_ports(1)[0]}"], standing.identity, standing.cluster, make_tls())
-    assert ("n1 is the only member of its cluster and does not join another" in caplog.text) == (members == 1)
+    assert ("n1 is the only member of its cluster and keeps running alone" in caplog.text) == (members == 1)
 
 
 def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_values(tmp_path: Path) -> None:

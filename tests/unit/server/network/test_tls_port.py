@@ -180,7 +180,7 @@ def test_clients_wait_while_there_are_too_many_open_files(
         assert await ground.echoes(tls=True)
 
     ground.run(work(), TiredListener)
-    assert "no clients are accepted for a second: Too many open files" in caplog.text
+    assert "not accepting clients for one second: Too many open files" in caplog.text
 
 
 def test_closing_the_port_ends_connections_that_are_not_served_yet(ground: Ground) -> None:

@@ -42,7 +42,7 @@ def test_a_stalled_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[in
     writer.write(b"awake")
     lines = (before + os.read(reading, 65536)).splitlines()
     assert lines[-1] == b"awake"
-    assert lines[-2] == b"(%d lines were dropped because nobody read them)" % dropped
+    assert lines[-2] == b"(%d lines were dropped because the output was not being read)" % dropped
     assert [int(line[:4]) for line in lines[:-2]] == list(range(200 - dropped)), "the rest are whole and in order"
 
 

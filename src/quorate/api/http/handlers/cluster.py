@@ -67,7 +67,7 @@ async def get_history(call: Call) -> web.StreamResponse:
 
 def _activity(call: Call) -> Activity:
     if call.server.activity is None:
-        raise Problem("unavailable", "this node does not record a history", {"Retry-After": "1"})
+        raise Problem("unavailable", "this node does not record a history of its metrics", {"Retry-After": "1"})
     return call.server.activity
 
 

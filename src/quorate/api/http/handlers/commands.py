@@ -26,7 +26,7 @@ _REFUSED: Final = {
         (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"), "it waits for messages. Use a Redis client, such as redis-cli"
     ),
     **dict.fromkeys((b"AUTH", b"HELLO", b"RESET", b"QUIT"), "commands run as the user who has logged in over HTTP"),
-    b"CLIENT REPLY": "every command has a reply",
+    b"CLIENT REPLY": "every command gets a reply there",
     b"CLIENT TRACKING": "invalidations need a lasting connection. Use a Redis client",
 }
 _BLOCKS: Final = "it waits for a write. Use its form that does not block, or a Redis client, such as redis-cli"

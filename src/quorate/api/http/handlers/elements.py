@@ -48,7 +48,9 @@ async def get_element(call: Call) -> web.StreamResponse:
     if not found:
         raise Problem("not-found", "the key has no such field or member")
     if "If-Match" in call.options and not call.options["If-Match"].wildcard:
-        raise Problem("condition-not-met", "a cell has no ETag. Send If-Match with a GET of the whole key")
+        raise Problem(
+            "condition-not-met", "a single field or member has no ETag. Use If-Match with a GET of the whole key"
+        )
     if "If-None-Match" in call.options and call.options["If-None-Match"].wildcard:
         return web.Response(status=304, headers=SAFE_HEADERS)
     return await _answer(call, value_of(found))
@@ -80,7 +82,7 @@ async def delete_element(call: Call) -> web.StreamResponse:
 async def add_to_element(call: Call) -> web.StreamResponse:
     kind = _kind(call)
     if kind == SET:
-        raise Problem("bad-request", "members of a set have no number: choose ?type=hash or ?type=sorted-set")
+        raise Problem("bad-request", "members of a set have no number to add to: choose ?type=hash or ?type=sorted-set")
     key, member, amount = call.key, call.path["cell"], await _amount(call)
     total: ElementValue
     if kind == HASH:

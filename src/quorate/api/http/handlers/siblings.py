@@ -89,7 +89,11 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
         return await send(call, 200, headers, value)
     if not part:
         length = len(value)
-        raise Problem("range-not-satisfiable", f"the value has {length} bytes", {"Content-Range": f"bytes */{length}"})
+        raise Problem(
+            "range-not-satisfiable",
+            f"the range is outside the value, which has {length} bytes",
+            {"Content-Range": f"bytes */{length}"},
+        )
     headers["Content-Range"] = f"bytes {part.start}-{part.stop - 1}/{len(value)}"
     return await send(call, 206, headers, value[part.start : part.stop])
 

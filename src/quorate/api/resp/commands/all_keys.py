@@ -110,9 +110,9 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    without_keys("scan", scan, 2, ANY_NUMBER, "A page of keys", READ, "generic"),
+    without_keys("scan", scan, 2, ANY_NUMBER, "List one page of keys", READ, "generic"),
     without_keys("keys", keys, 2, 2, "All keys that match a pattern", READ, "generic"),
-    without_keys("dbsize", dbsize, 1, 1, "How many keys there are", READ, "server"),
+    without_keys("dbsize", dbsize, 1, 1, "Count the keys", READ, "server"),
     without_keys("randomkey", randomkey, 1, 1, "Any key", READ, "generic"),
     Command("flushdb", handler_of(flush), 1, 2, "Delete the keys of a database", WRITE, group="server"),
     Command("flushall", handler_of(flush), 1, 2, "Delete all keys that the user may write", WRITE, group="server"),

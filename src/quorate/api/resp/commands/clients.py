@@ -270,7 +270,8 @@ def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[
     prefixes = sorted({*added, *([] if tracker is None else tracker.prefixes)})
     if len(prefixes) > limits.TRACKED_PREFIXES_MAX or any(len(one) > limits.KEY_BYTES_MAX for one in added):
         raise CallerError(
-            f"a client can track at most {limits.TRACKED_PREFIXES_MAX} prefixes, each no longer than a key"
+            f"a client can track at most {limits.TRACKED_PREFIXES_MAX} prefixes, and none can be longer than the "
+            "longest key"
         )
     for shorter, longer in pairwise(prefixes):
         if longer.startswith(shorter):

@@ -184,7 +184,8 @@ ALWAYS_ALLOWED = {
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
 _AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
 HTTP: dict[bytes, Command] = {
-    name: Command("http", not_http, 1, ANY_NUMBER, "No command: HTTP is refused") for name in (b"POST", b"HOST:")
+    name: Command("http", not_http, 1, ANY_NUMBER, "Refuse an HTTP request on this port")
+    for name in (b"POST", b"HOST:")
 }
 COMMANDS = [
     *BEFORE_AUTHENTICATION,

@@ -27,7 +27,7 @@ async def pfmerge(call: Call, arguments: list[bytes]) -> bytes:
 
 
 COMMANDS = [
-    on_key("pfadd", pfadd, 2, VERY_MANY, "Count elements, each once", WRITE, _GROUP),
-    on_keys("pfcount", pfcount, 2, ANY_NUMBER, "About how many elements were counted", READ, _GROUP),
-    on_keys("pfmerge", pfmerge, 2, ANY_NUMBER, "Count all elements of other keys, too", WRITE, _GROUP),
+    on_key("pfadd", pfadd, 2, VERY_MANY, "Add elements to a HyperLogLog", WRITE, _GROUP),
+    on_keys("pfcount", pfcount, 2, ANY_NUMBER, "Estimate the number of distinct elements", READ, _GROUP),
+    on_keys("pfmerge", pfmerge, 2, ANY_NUMBER, "Merge HyperLogLogs", WRITE, _GROUP),
 ]

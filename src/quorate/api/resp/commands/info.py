@@ -198,4 +198,4 @@ def _section(title: str, fields: Fields) -> str:
     return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 
-COMMANDS = [without_keys("info", info, 1, ANY_NUMBER, "About this server", ("loading", "stale"), "server")]
+COMMANDS = [without_keys("info", info, 1, ANY_NUMBER, "Information about this server", ("loading", "stale"), "server")]

@@ -277,18 +277,18 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
 def kv_top(connection: RespConnection, arguments: list[bytes]) -> None:
     activity = connection.server.activity
     if activity is None:
-        raise CallerError("this node does not record a history")
+        raise CallerError("this node does not record a history of its metrics")
     pending = connection.pending_reply()
     activity.top(lambda document: pending.fill(replies.json(document)))
 
 
 COMMANDS = [
-    Command("command", command, 1, ANY_NUMBER, "What commands there are", CONNECTION, group="server"),
-    Command("config", config, 2, ANY_NUMBER, "Some of the configuration", CONNECTION, group="server"),
+    Command("command", command, 1, ANY_NUMBER, "List the supported commands", CONNECTION, group="server"),
+    Command("config", config, 2, ANY_NUMBER, "Get or set configuration parameters", CONNECTION, group="server"),
     Command("role", role, 1, 1, "The node's role, which is always master", CONNECTION, group="server"),
     Command("lastsave", lastsave, 1, 1, "When the data was last stored, which is now", CONNECTION, group="server"),
-    Command("wait", wait, 3, 3, "How many further nodes are sure to have your writes", ("noscript",), group="server"),
-    Command("waitaof", wait, 4, 4, "How many disks are sure to have your writes", ("noscript",), group="server"),
+    Command("wait", wait, 3, 3, "Count the replicas that have your writes", ("noscript",), group="server"),
+    Command("waitaof", wait, 4, 4, "Count the disks that have your writes", ("noscript",), group="server"),
     Command("time", time, 1, 1, "The server's clock", CONNECTION, group="server"),
     Command("slowlog", slowlog, 2, 3, "This node's slow commands", ADMIN, group="server"),
     on_keys("memory", memory, 3, 5, "The size of a key", READ, "server", (2, 2, 1)),

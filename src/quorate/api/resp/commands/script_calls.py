@@ -21,7 +21,7 @@ from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
 from quorate.metadata.users import Account
 
-_RERUN_SCRIPT: Final = replies.error("ERR", "the script runs again, with what is missing")
+_RERUN_SCRIPT: Final = replies.error("ERR", "the script needs data that is not loaded yet, and will run again")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
 """Each page of a SCAN costs another run of the script, so it has at least this many keys."""
@@ -158,7 +158,9 @@ class ScriptCalls:
         check_channel(channel)
         self._published_bytes += len(channel) + len(message)
         if self._published_bytes > SCRIPT_DATA_BYTES_MAX:
-            raise CallerError(f"a script publishes at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB")
+            raise CallerError(
+                f"a script can publish at most {SCRIPT_DATA_BYTES_MAX // MIB} MiB. Publish less in each call"
+            )
         workspace.after_commit.append(partial(self._call.publish, channel, message, sharded))
         return replies.integer(
             server.subscriptions.count(channel, sharded) + server.subscriber_counts.elsewhere(channel, sharded)

@@ -77,20 +77,16 @@ COMMANDS = [
     on_key("sismember", contains_command(SET), 3, 3, "Whether a set has a member", READ, _GROUP),
     on_key("smismember", smismember, 3, _ANY, "Which of these members a set has", READ, _GROUP),
     on_key("srandmember", random_member_command(SET), 2, _ANY, "Random members of a set", READ, _GROUP),
-    on_key("spop", spop, 2, _ANY, "Remove random members of a set and answer them", WRITE, _GROUP),
+    on_key("spop", spop, 2, _ANY, "Remove and return random members of a set", WRITE, _GROUP),
     on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
     on_key("sscan", scan_command(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
-    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY, "What all these sets have", READ, _GROUP),
-    on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY, "What any of these sets has", READ, _GROUP),
+    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY, "The intersection of sets", READ, _GROUP),
+    on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY, "The union of sets", READ, _GROUP),
+    on_keys("sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY, "The difference of sets", READ, _GROUP),
     on_keys(
-        "sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY, "What only the first of these sets has", READ, _GROUP
+        "sinterstore", _store_command(Operator.INTERSECTION), 3, _ANY, "Store the intersection of sets", WRITE, _GROUP
     ),
-    on_keys(
-        "sinterstore", _store_command(Operator.INTERSECTION), 3, _ANY, "Store what all these sets have", WRITE, _GROUP
-    ),
-    on_keys("sunionstore", _store_command(Operator.UNION), 3, _ANY, "Store what any of these sets has", WRITE, _GROUP),
-    on_keys(
-        "sdiffstore", _store_command(Operator.DIFFERENCE), 3, _ANY, "Store what only the first set has", WRITE, _GROUP
-    ),
-    on_keys("sintercard", _sintercard, 3, _ANY, "How many members all these sets have", READ, _GROUP, (2, 2, 1), 1),
+    on_keys("sunionstore", _store_command(Operator.UNION), 3, _ANY, "Store the union of sets", WRITE, _GROUP),
+    on_keys("sdiffstore", _store_command(Operator.DIFFERENCE), 3, _ANY, "Store the difference of sets", WRITE, _GROUP),
+    on_keys("sintercard", _sintercard, 3, _ANY, "The size of the intersection of sets", READ, _GROUP, (2, 2, 1), 1),
 ]

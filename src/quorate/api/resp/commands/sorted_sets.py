@@ -330,8 +330,10 @@ COMMANDS = [
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
     on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
     on_key("zcard", count_command(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
-    on_key("zrank", zrank, 3, 4, "How many members are before this one", READ, _GROUP),
-    on_key("zrevrank", partial(zrank, reverse=True), 3, 4, "How many members are after this one", READ, _GROUP),
+    on_key("zrank", zrank, 3, 4, "The rank of a member, from the lowest score", READ, _GROUP),
+    on_key(
+        "zrevrank", partial(zrank, reverse=True), 3, 4, "The rank of a member, from the highest score", READ, _GROUP
+    ),
     on_key("zrandmember", _zrandmember, 2, 4, "Random members of a sorted set", READ, _GROUP),
     on_key("zscan", _zscan, 3, _ANY, "A page of members with their scores", READ, _GROUP),
     on_key("zpopmin", zpop, 2, 3, "Take the members with the lowest scores", WRITE, _GROUP),
@@ -349,13 +351,13 @@ COMMANDS = [
     on_key("zremrangebyrank", _remove_range(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
     on_key("zremrangebyscore", _remove_range(_BY_SCORE), 4, 4, "Remove members in a range of scores", WRITE, _GROUP),
     on_key("zremrangebylex", _remove_range(_BY_NAME), 4, 4, "Remove members in a range of names", WRITE, _GROUP),
-    _combine_command("zunion", Operator.UNION, "What any of these sorted sets has"),
-    _combine_command("zinter", Operator.INTERSECTION, "What all these sorted sets have"),
-    _combine_command("zdiff", Operator.DIFFERENCE, "What only the first of these sorted sets has"),
+    _combine_command("zunion", Operator.UNION, "The union of sorted sets"),
+    _combine_command("zinter", Operator.INTERSECTION, "The intersection of sorted sets"),
+    _combine_command("zdiff", Operator.DIFFERENCE, "The difference of sorted sets"),
     on_keys(
-        "zintercard", _zintercard, 3, _ANY, "How many members all these sorted sets have", READ, _GROUP, (2, 2, 1), 1
+        "zintercard", _zintercard, 3, _ANY, "The size of the intersection of sorted sets", READ, _GROUP, (2, 2, 1), 1
     ),
-    _store_command("zunionstore", Operator.UNION, "Store what any of these sorted sets has"),
-    _store_command("zinterstore", Operator.INTERSECTION, "Store what all these sorted sets have"),
-    _store_command("zdiffstore", Operator.DIFFERENCE, "Store what only the first sorted set has"),
+    _store_command("zunionstore", Operator.UNION, "Store the union of sorted sets"),
+    _store_command("zinterstore", Operator.INTERSECTION, "Store the intersection of sorted sets"),
+    _store_command("zdiffstore", Operator.DIFFERENCE, "Store the difference of sorted sets"),
 ]

@@ -96,7 +96,7 @@ _WATCH: Final = Command(
     handler_of(_watch),
     2,
     ANY_NUMBER,
-    "Have the next EXEC do nothing if these keys change",
+    "Abort the next EXEC if these keys change",
     (*CONNECTION, "readonly", NOT_IN_TRANSACTIONS),
     1,
     -1,

@@ -83,7 +83,7 @@ class Topology:
         for known in everybody:
             if known.number == number:
                 return node_id(known)
-        raise CallerError("this node is not a member of its own ring")
+        raise CallerError("this node is not a member of the cluster; use another node")
 
     def _lists_of(self, ring: Ring) -> PreferenceLists:
         if self._lists is None or self._lists[0] != ring.version:

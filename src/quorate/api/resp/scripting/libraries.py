@@ -145,12 +145,17 @@ async def read(session: Session) -> list[Library]:
     try:
         return [_decode(value) for _, value in await hashes.items(session, _KEY)]
     except msgspec.DecodeError:
-        raise CallerError(f"{FUNCTIONS.decode()}:libraries holds other data; run FUNCTION FLUSH") from None
+        raise CallerError(
+            f"the key {FUNCTIONS.decode()}:libraries does not hold function libraries; run FUNCTION FLUSH to reset it"
+        ) from None
 
 
 def _check_libraries(libraries: list[Library]) -> list[Library]:
     if sum([len(one.code) for one in libraries]) > SCRIPTS_BYTES_MAX:
-        raise CallerError(f"all libraries together have at most {SCRIPTS_BYTES_MAX // MIB} MiB")
+        raise CallerError(
+            f"function libraries can take at most {SCRIPTS_BYTES_MAX // MIB} MiB in total. Remove one with FUNCTION "
+            "DELETE"
+        )
     names: set[str] = set()
     for function in [function for library in libraries for function in library.functions]:
         if function.name.lower() in names:

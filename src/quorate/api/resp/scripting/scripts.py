@@ -28,7 +28,7 @@ _DECLINED_MS: Final = 1_000
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
-_BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts", [], 10)
+_BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts; try again", [], 10)
 
 
 class ScriptIsLong(CallerError):

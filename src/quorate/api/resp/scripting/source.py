@@ -29,14 +29,14 @@ _SELECT: Final = b"select_of_the_sandbox"
 
 def check_size(body: bytes) -> None:
     if len(body) > SCRIPTS_BYTES_MAX:
-        raise CallerError(f"a script has at most {SCRIPTS_BYTES_MAX // MIB} MiB")
+        raise CallerError(f"a script can have at most {SCRIPTS_BYTES_MAX // MIB} MiB; shorten it")
 
 
 def checked_text(body: bytes) -> bytes:
     """Check a script's size and form, and return it without its shebang. Raises `CallerError`."""
     check_size(body)
     if body.startswith(b"\x1b"):
-        raise CallerError("a script is text, not compiled Lua")
+        raise CallerError("compiled Lua is not supported; send the script's source text")
     branches = chain.from_iterable(word.finditer(body) for word in _BRANCHES)
     if len(body) > _BRANCHES_MAX and next(islice(branches, _BRANCHES_MAX, None), None):
         raise CallerError(

@@ -138,7 +138,7 @@ def _commands(
     elif kind == b"stream":
         yield from streams.commands(server, key, page, plan.pace)
     else:
-        raise KeyRefused(f"Quorate cannot store a {kind.decode(errors='replace')}")
+        raise KeyRefused(f"Quorate does not support the Redis type {kind.decode(errors='replace')}")
 
 
 def _put_registers(key: bytes, registers: bytes) -> Command:

@@ -207,7 +207,10 @@ class _Migration:
         for name, code in {name: code for own in found for name, code in own.items()}.items():
             try:
                 if any(own.get(name, code) != code for own in found):
-                    raise KeyRefused("the primaries have different versions of it. Load the same one on all")
+                    raise KeyRefused(
+                        "the Redis primaries have different versions of this library. Load the same version on all of "
+                        "them"
+                    )
                 primaries[0].load_library(code)
                 self._result.libraries += 1
             except (KeyRefused, Forbidden) as error:

@@ -63,7 +63,7 @@ def parse_statement(text: str, parameters: Sequence[Any]) -> Statement:
     """Parse a statement, with `parameters` in place of its question marks. Raises `TableError`."""
     values = [canonical_value(parameter) for parameter in parameters]
     if sum(map(value_size, values)) > limits.SUBSTITUTED_BYTES_MAX:
-        raise invalid(f"The parameters of a statement have at most {limits.SUBSTITUTED_BYTES_MAX} bytes")
+        raise invalid(f"The parameters of a statement can have at most {limits.SUBSTITUTED_BYTES_MAX} bytes")
     try:
         statement = _Parser(text, values).statement()
         Literals().check(statement.where, statement.actions)

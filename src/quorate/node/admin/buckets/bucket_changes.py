@@ -187,7 +187,7 @@ class BucketChanges(Component):
         elif lagging := await self._lagging_members(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
             return Failure(
-                "unknown", f"{text}. Do not use MULTI in it until `quorate status` shows no problem", lagging
+                "unknown", f"{text}. Do not use MULTI in this bucket until `quorate status` shows no problem", lagging
             )
         decided = self._view.metadata.buckets.properties(bucket)
         if any(getattr(decided, name) != getattr(wanted, name) for name in changes):

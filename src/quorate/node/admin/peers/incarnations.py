@@ -129,7 +129,7 @@ def decode_greeting(encoded: bytes) -> Greeting:
     try:
         greeting = _decode(encoded)
     except (ValueError, RecursionError) as error:
-        raise PeerError(f"a greeting is malformed, or out of bounds: {error}") from error
+        raise PeerError(f"a peer sent an invalid greeting: {error}") from error
     if max(greeting.met, default=0) <= EPOCH_GIVEN_MAX:
         return greeting
     # Drop incarnation numbers that are impossibly high. Do not reject the greeting: the sender may have received them

@@ -284,8 +284,8 @@ class Incarnations(Component):
         """
         self._ports.count("former_incarnations_found")
         log.warning(
-            "%s has been connected with a later state of this store: it was set back to a copy or a snapshot. Nothing"
-            " is lost by that; each key gets a new actor when it is next written",
+            "%s has seen a newer state of this store, so the store was restored from a copy or a snapshot. No data is "
+            "lost: later writes use new actor ids",
             self._peers.names([member])[0],
         )
         earlier = [incarnation for incarnation in met if incarnation < self.incarnation]
@@ -298,8 +298,8 @@ class Incarnations(Component):
         memory."""
         self._ports.count("incarnations_begun_anew")
         log.warning(
-            "%s remembers more of this process than the process itself: the machine was set back together with its"
-            " memory. The node begins anew, without a restart",
+            "%s has seen a newer state of this process, so the machine was restored from a snapshot that includes its "
+            "memory. The node resets its state without a restart",
             self._peers.names([member])[0],
         )
         self._forget_times()

@@ -150,7 +150,11 @@ class Candidates(Component):
                 f" {removal_of(self._view, [member.number for member in elsewhere])}"
             )
             return replace(reply, waits_for=text)
-        log.info("%s has an empty disk: it gets its identity back, and bootstraps", former.name)
+        log.info(
+            "%s has returned with an empty disk; it gets its former identity, and copies its data from the other "
+            "replicas",
+            former.name,
+        )
         return replace(reply, ring=self._rings.chain.confirmed, returns_as=former.id)
 
     def _record_announcement(self, message: Candidacy) -> None:

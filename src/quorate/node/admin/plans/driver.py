@@ -240,7 +240,7 @@ class PlanDriver(Component):
         """Abort the plan, because it cannot leave `stage` without the `missing` members."""
         plan, names = self._plan, ", ".join(self._peers.names(missing))
         if await self._decisions.decided(lambda present: abort_plan(_require_same_stage(present, plan, stage))) is None:
-            log.warning("plan %s was taken back: %s %s", plan, names, why)
+            log.warning("plan %s was aborted: %s %s", plan, names, why)
 
     def _unreachable_leavers(self) -> list[int]:
         """Return the unreachable members that the current plan removes, except those declared permanently lost."""

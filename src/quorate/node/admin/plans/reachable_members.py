@@ -39,5 +39,5 @@ async def find_reachable(node: NodeContext, members: list[int]) -> tuple[Present
 
 async def probe_members(peers: Peers, question: ReachableAsk) -> ReachableReply:
     if len(question.members) > MEMBERS_MAX:
-        raise PeerError(f"a peer asked for {len(question.members)} members at once")
+        raise PeerError(f"a peer asked about too many members in one message: {len(question.members)}")
     return ReachableReply(question.id, sorted(await answers(peers, question.members, Probe, PROBE_TIMEOUT_MS)))

@@ -209,7 +209,7 @@ class Inspection(Component):
         hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
         if not hollow:
             return self._risks
-        text = f"the copies on {', '.join(hollow)} are still being made"
+        text = f"the replicas on {', '.join(hollow)} are still being filled"
         remedy = "Wait until they are filled; `quorate status` shows the progress."
         return [*self._risks, Risk(None, text, remedy)]
 

@@ -68,7 +68,7 @@ class Readiness(Component):
         waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
         if self._awaited and waited_ms < self._wait_ms():
             awaited = self._names(self._awaited)
-            return f"this node has just connected, and waits a moment for {awaited}, which may have writes for it"
+            return f"this node has just connected, and is waiting briefly for {awaited}, which may have writes for it"
         missed = self._missed_writes() if self._may_step_aside() else ""
         if not missed and self._awaits_votes(waited_ms):
             return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
@@ -98,7 +98,7 @@ class Readiness(Component):
             return "this node is fetching the `conflicts=none` writes that it has missed"
         if self._bootstrap.partitions:
             return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
-        return f"{self._names(self._bootstrap.peers_with_hints)} still delivers writes that this node has missed"
+        return f"{self._names(self._bootstrap.peers_with_hints)} is still delivering writes that this node has missed"
 
     def _is_cut_off(self) -> bool:
         """True if, in every partition that this node coordinates, too few replicas are connected for a read with the

@@ -36,7 +36,7 @@ class CommandRelay(Component):
 
     async def _ask(self, number: int, name: str, command: list[bytes]) -> bytes | Failure:
         found = await answer(self._peers, number, lambda id: RelayAsk(id, command), REQUEST_TIMEOUT_MAX_MS)
-        return Failure("unknown", f"{name} did not answer") if found is None else found.reply
+        return Failure("unknown", f"{name} did not answer. Check `quorate status`") if found is None else found.reply
 
     async def _answer(self, ask: RelayAsk) -> RelayReply:
         return RelayReply(ask.id, Status.OK, await Wait[bytes](partial(self._execute, ask.command)))

@@ -50,7 +50,7 @@ RETRY_MS: Final = 20
 """A lease that took longer than this to acquire is held this much longer, so that a pop that lost a race can retry
 under it."""
 
-_BUSY: Final = Failure("overloaded", "too many pops or moves are waiting for this key", [], 100)
+_BUSY: Final = Failure("overloaded", "too many pops or moves are waiting for this key; try again later", [], 100)
 
 
 def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:

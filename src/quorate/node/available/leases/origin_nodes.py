@@ -138,9 +138,9 @@ class OriginNodes:
 
     def _on_prepare(self, member: int, message: TakePrepare, age_ms: float) -> None:
         if any(origin_node.member != self._node.ports.number for origin_node, _ in message.takes):
-            raise PeerError("a peer sent a prepare for another node's pop")
+            raise PeerError("a peer sent a prepare message for a pop that belongs to another node")
         if len(message.versions) != len(message.takes):
-            raise PeerError("a peer sent a prepare without the versions that it takes")
+            raise PeerError("a peer sent a prepare message for a pop without the versions to remove")
         sides = [tuple(side) for side in message.sides]
         accepted = [
             origin_node

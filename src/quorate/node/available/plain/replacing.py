@@ -62,7 +62,7 @@ class ReplacingPut(ExtendedPut):
         immediately: otherwise the put could time out on this replica and use a fallback."""
         copy = record_of_peer(message.held)
         if not copy.elements or not all(isinstance(element.value, Paged) for element in copy.elements):
-            raise PeerError("a peer reported a conflict with a record that has more than trees")
+            raise PeerError("a peer sent an invalid conflict report for a large collection")
         self.node.storage.pages.fetch(self.key, roots_of(copy.elements), member, lambda fetched: None)
         return False
 

@@ -36,7 +36,7 @@ from quorate.values.versions.retention import KEY_IS_FULL, has_long_list, is_ful
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
-_NOT_HELD: Final = "no reachable node holds the version that was read; read the key again"
+_NOT_HELD: Final = "no reachable node has the version in this context; read the key again"
 _CALL_MS_MIN: Final = 2_000
 """A retry counts as part of the first attempt's call for this long, or for twice its timeout if that is longer."""
 

@@ -18,7 +18,7 @@ from quorate.values.requests import PutRequest
 
 _PATCHES_MAX: Final = 32
 """The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
-_BUSY: Final = "too many writes are queued for this key"
+_BUSY: Final = "too many writes are queued for this key; try again later"
 _TOO_LATE: Final = (
     "the request timed out behind other requests for the same key, whose replicas are busy or not responding"
 )

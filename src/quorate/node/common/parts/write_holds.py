@@ -26,7 +26,7 @@ WAIT_MS_MAX: Final = 20_000
 _RESTORE_RUNNING: Final = Failure(
     "unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000
 )
-_BEHIND: Final = Failure("overloaded", "this node's disk cannot keep up with the writes", [], 100)
+_BEHIND: Final = Failure("overloaded", "this node's disk cannot keep up with the writes; try again later", [], 100)
 _DISK: Final = b":"
 """The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
 

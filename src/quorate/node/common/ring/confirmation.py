@@ -21,7 +21,7 @@ ASK_TIMEOUT_MS: Final = 500
 BRIEF_TIMEOUT_MS: Final = 200
 ASKED_MAX: Final = 10
 ASK_INTERVAL_MS: Final = 20
-NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members")
+NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members. Check `quorate status`")
 
 
 async def known_everywhere(node: NodeContext, version: int) -> None:

@@ -166,7 +166,13 @@ class RingDecisions(Component):
             self._succeed_once_stored(request, base)
             return
         if fate is ProposalOutcome.UNKNOWN and request.sent:
-            self._finish(Failure("unknown", "the change was proposed, and many others have been decided since"))
+            self._finish(
+                Failure(
+                    "unknown",
+                    "the change was proposed, but too many later changes have been decided to tell whether it took "
+                    "effect. Check `quorate status`",
+                )
+            )
             return
         if self._read_only_mode.reason and not self._view.serves:
             self._fail_change(
@@ -232,7 +238,9 @@ class RingDecisions(Component):
     def _disk_failure(self, sent: bool) -> Failure:
         cause = f"this node could not store the ring: {self._read_only_mode.reason}"
         if sent:
-            return Failure("unknown", f"{cause}; the others may have decided it: ask another node")
+            return Failure(
+                "unknown", f"{cause}; the other members may have decided the change. Check with --node and another node"
+            )
         return Failure("unavailable", f"{cause}; use --node with another node")
 
     def _begun(self, attempt: int, proposer: Proposer) -> None:
@@ -318,8 +326,11 @@ class RingDecisions(Component):
                 "unknown", "the change was decided, but this node could not store it: check with another node"
             )
         if not request.sent:
-            return Failure("unavailable", "no majority of the members answered in time: nothing was changed")
-        text = "no majority of the members answered in time: the change may or may not be decided yet"
+            return Failure(
+                "unavailable",
+                "nothing was changed: fewer than a majority of the members answered in time. Check `quorate status`",
+            )
+        text = "fewer than a majority of the members answered in time, so the change may or may not take effect"
         return Failure("unknown", text)
 
     def _stuck(self, abstaining: Sequence[int]) -> Failure:
@@ -328,19 +339,19 @@ class RingDecisions(Component):
         away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
         forgetful = self._peers.names(list(abstaining))
         stores = "its store was" if len(forgetful) == 1 else "their stores were"
-        text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or set back to an earlier state"
+        text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or restored from an earlier copy"
         if away:
             names = ", ".join(self._peers.names(away))
             lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
             text += (
-                f", and what it has voted for may be known to {names} alone. Start {names}; if it is lost for good, run"
-                f" `quorate force {lost}`. After a mere reboot, retry in half a minute instead"
+                f", and only {names} may know its earlier votes. Start {names}; if it is lost for good, run `quorate "
+                f"force {lost}`. After a mere reboot, retry in half a minute instead"
             )
         else:
             one = forgetful[-1]
             text += (
-                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands"
-                " over its data and ends. Then add a new node"
+                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands over "
+                "its data and exits. Then add a new node"
             )
         return Failure("unavailable", f"nothing was changed: {text}")
 
@@ -404,12 +415,12 @@ class RingDecisions(Component):
         try:
             wanted = of_value(unfinished)
         except QuorateError as error:
-            log.error("a ring that was voted for cannot be read: %s", error)
+            log.error("cannot read a ring that this node voted for: %s", error)
             return
 
         def finish(present: ClusterMetadata) -> ClusterMetadata:
             if present.ring.version + 1 != wanted.ring.version:
-                raise CallerError("it was decided meanwhile")
+                raise CallerError("the ring has been decided in the meantime")
             return wanted
 
         self.decide(finish, lambda failure: None)

@@ -15,7 +15,9 @@ def register_paxos(dispatch: Dispatch, rings: CurrentRing, decisions: RingDecisi
     def check(*values: protocol.RingValue | None) -> None:
         for value in values:
             if value is not None and of_value(value).ring.partitions != rings.view.ring.partitions:
-                raise PeerError("a peer sent a ring with another number of partitions, which never changes")
+                raise PeerError(
+                    "a peer sent a ring with a different number of partitions, but that number cannot change"
+                )
 
     dispatch.register(
         {

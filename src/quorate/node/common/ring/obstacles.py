@@ -76,8 +76,8 @@ def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_l
     patience = [number for number in leavers_away if number not in holders]
     if patience:
         found.append(
-            f"{_list(peers, patience)}: not answering. The plan gives it a minute to hand over what it holds, and then "
-            "goes on; if it comes back later, it hands that over then"
+            f"{_list(peers, patience)}: not answering. The plan waits a minute for it to hand over its data, and then "
+            "continues. If it returns later, it hands over its data then"
         )
     return found
 
@@ -97,7 +97,9 @@ def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: Memb
     if not needed:
         return []
     leaves = not change.stopped and all(number in transition.leaving for number in needed)
-    way_out = "add --stopped to give up what only it has" if leaves else f"run {removal_of(view, down)}"
+    way_out = (
+        "add --stopped to accept the loss of data that no other node has" if leaves else f"run {removal_of(view, down)}"
+    )
     them, are = ("them", "they are") if len(needed) > 1 else ("it", "it is")
     return [
         f"{_list(peers, needed)}: not answering, and this change needs data from {them}. Start {them} first. If {are}"

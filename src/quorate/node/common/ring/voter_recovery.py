@@ -126,7 +126,8 @@ class VoterRecovery(Component):
             enough = 1 + recovery.answer_count >= majority(recovery.base.voters)
             if enough and self._ports.clock.monotonic_ms() - self._began_ms >= VOTER_WAIT_MS:
                 log.warning(
-                    "this store is new, or was set back, and not all members answer: it serves by what a majority says"
+                    "this store is new or was restored, and some members do not answer; serving with the ring that a "
+                    "majority reports"
                 )
                 self._view.start_serving()
 

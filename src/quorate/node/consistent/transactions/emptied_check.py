@@ -200,4 +200,4 @@ class EmptiedCheck(Component):
             if notice:
                 log.error("%s", notice)
             else:
-                log.info("no longer withholding votes because of lost disks")
+                log.info("voting on conflicts=none keys again: the lost disks no longer endanger any transaction")

@@ -131,7 +131,9 @@ class SnapshotReader:
             pages.fetched.update({keys[key]: rows_in(encoded) for key, encoded in rows})
             if rows:
                 return None
-        return Failure("unavailable", "the replica that had the pages of a collection has left the snapshot")
+        return Failure(
+            "unavailable", "the replica that holds this collection is no longer part of the snapshot; try again"
+        )
 
     async def _entry(self, key: bytes, bodies: list[bytes]) -> Entry:
         pages = PageSet(key)
@@ -201,7 +203,7 @@ class SnapshotReader:
                 self._disputed_bytes += len(key) + sum(map(len, bodies))
         if self._disputed_bytes > _DISPUTED_BYTES_MAX:
             raise _SnapshotLost(
-                Failure("unavailable", "too many transactions were unfinished at the time of the snapshot")
+                Failure("unavailable", "too many transactions were unfinished at the time of the snapshot; try again")
             )
 
     async def _read(self, asked: dict[int, Spans]) -> dict[int, SnapshotRows]:

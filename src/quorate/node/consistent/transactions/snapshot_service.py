@@ -40,7 +40,7 @@ from quorate.values.registers.registers import is_majority
 
 _STEP_MS: Final = BACKUP_DRAIN_MS_MAX + 500
 _RENEW_MS: Final = SNAPSHOT_LEASE_MS / 6
-_BUSY: Final = "too many snapshots are being taken or read"
+_BUSY: Final = "too many snapshots are being taken or read; try again later"
 _NOT_PAUSED: Final = "transactions could not be paused on all running members"
 _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's buckets yet")
 
@@ -130,7 +130,7 @@ class SnapshotService:
             return Failure("overloaded", _BUSY, [], 1_000)
         pinned = {member: reply for member, reply in pinned.items() if reply.done}
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
-            return Failure("unavailable", "the ring has changed during the snapshot")
+            return Failure("unavailable", "the ring has changed during the snapshot; try again")
         reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
         return reader.coverage_failure() or reader
 

@@ -67,7 +67,9 @@ _PLAIN_RECORD: Final = 0x93
 _ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
 """The reply statuses that count as an answer from a replica. A replica with missing or damaged records counts too,
 because the restore may be meant to refill it."""
-_BUSY: Final = Failure("overloaded", "this node is already restoring as many records as it can", retry_after_ms=100)
+_BUSY: Final = Failure(
+    "overloaded", "this node is busy with other restore requests; try again later", retry_after_ms=100
+)
 
 
 class RestoreService(Component):

@@ -35,7 +35,9 @@ class HeldKeys(Component):
     def on_holds_ask(self, member: int, message: HoldsAsk | HoldsTreesAsk, age_ms: float) -> None:
         """Raises `PeerError` if the request has too many entries."""
         if len(message.entries) > HOLDS_ENTRIES_MAX:
-            raise PeerError(f"a peer asked about {len(message.entries)} keys at once; {HOLDS_ENTRIES_MAX} are allowed")
+            raise PeerError(
+                f"a peer asked about {len(message.entries)} keys in one message; the limit is {HOLDS_ENTRIES_MAX}"
+            )
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
         elif message.ring_version == self._view.version:

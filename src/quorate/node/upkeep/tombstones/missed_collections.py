@@ -155,9 +155,9 @@ class MissedCollections(Component):
             return
         if not self._storage.trees.empty():
             log.warning(
-                "this store is an older copy of itself: %s without it in %d of %d partitions, "
-                "which are compared with the other replicas before they are used",
-                "buckets were changed" if self._missed_flags else "deleted data was forgotten",
+                "this store is an older copy: %s while it was offline. %d of %d partitions are compared with the "
+                "other replicas before they are used",
+                "buckets were changed" if self._missed_flags else "tombstones were removed",
                 len(partitions),
                 self._view.ring.partitions,
             )
@@ -212,7 +212,7 @@ class MissedCollections(Component):
         if done:
             self._storage.commits.wait(False, no_waiter, None)
         if done and not self._storage.stamps.missed:
-            log.info("this store has caught up with all that was deleted and forgotten without it")
+            log.info("this store has caught up with the deletions that it had missed")
 
     # --- getting rid of old copies ---
 

@@ -149,10 +149,10 @@ def test_the_size_of_a_peer_greeting_is_bounded() -> None:
     ],
 )
 def test_a_greeting_with_values_out_of_range_is_refused(greeting: Greeting) -> None:
-    with pytest.raises(PeerError, match="out of bounds"):
+    with pytest.raises(PeerError, match="invalid greeting"):
         decode_greeting(encode_greeting(greeting))
 
 
 def test_a_malformed_greeting_is_refused() -> None:
-    with pytest.raises(PeerError, match="malformed"):
+    with pytest.raises(PeerError, match="invalid greeting"):
         decode_greeting(b"\xc1")

@@ -56,7 +56,7 @@ def test_the_others_can_be_restarted_while_a_node_is_down() -> None:
     cluster.kill(3)
     cluster.kill(2)
     cluster.come_back(2)
-    assert "waits a moment for n3" in cluster.nodes[2].lacking()
+    assert "is waiting briefly for n3" in cluster.nodes[2].lacking()
     settle(cluster)
     assert ready(cluster) == [1, 2]
 
@@ -73,7 +73,7 @@ def test_a_restarted_node_is_ready_once_it_has_caught_up() -> None:
         assert ready(cluster) == [1, 2]
         cluster.world.run(1)
         assert len(seen) < 10_000, "the hints are delivered in the end"
-    assert "n1 still delivers writes that this node has missed" in seen
+    assert "n1 is still delivering writes that this node has missed" in seen
     assert cluster.hints() == {}
     assert ready(cluster) == [1, 2, 3]
 

@@ -178,7 +178,7 @@ def kv_compact(connection: Requester, arguments: list[bytes]) -> None:
 
 
 COMMANDS = [
-    direct("kv.where", kv_where, 2, 2, "Where a key lives and what each replica holds", READ, "kv"),
+    direct("kv.where", kv_where, 2, 2, "Show a key's replicas and what each holds", READ, "kv"),
     Command("kv.status", kv_status, 1, 1, "The cluster as this node sees it", ADMIN, group="kv"),
     Command(
         "kv.staleness", kv_staleness, 1, 2, "How soon reads see writes, by this node's measurements", ADMIN, group="kv"
@@ -188,8 +188,8 @@ COMMANDS = [
     Command("kv.repair", kv_repair, 2, 3, "One pass of anti-entropy on this node, and its progress", ADMIN, group="kv"),
     Command("kv.buckets", kv_buckets, 1, 1, "Buckets whose properties were set", ADMIN, group="kv"),
     Command("kv.bucket", kv_bucket, 2, 66, "Show or change a bucket's properties", ADMIN, group="kv"),
-    Command("kv.defaults", kv_defaults, 1, 66, "Show or change the properties that buckets have", ADMIN, group="kv"),
+    Command("kv.defaults", kv_defaults, 1, 66, "Show or change the default bucket properties", ADMIN, group="kv"),
     Command("kv.level", kv_level, 2, 2, "Show or raise the cluster's feature level", ADMIN, group="kv"),
     Command("kv.secret", kv_secret, 2, 3, "Change the cluster secret step by step", ADMIN, group="kv"),
-    Command("kv.compact", kv_compact, 2, 2, "Give back this node's disk space, and show progress", ADMIN, group="kv"),
+    Command("kv.compact", kv_compact, 2, 2, "Free this node's unused disk space, and show progress", ADMIN, group="kv"),
 ]

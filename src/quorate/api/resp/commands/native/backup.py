@@ -55,7 +55,7 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
             backups.pause(stage.upper().decode(), connection.pending_reply().tell)
         case [b"PRUNE", folder, keep, *good] if len(good) <= 1:
-            count, good_id = integer(keep, "the number to keep", 1, KEEP_MAX), _id(good[0]) if good else None
+            count, good_id = integer(keep, "the number of backups to keep", 1, KEEP_MAX), _id(good[0]) if good else None
             backups.prune(_path(folder), count, good_id, connection.pending_reply().tell)
         case _:
             raise CallerError("KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep [id]")
@@ -131,11 +131,11 @@ def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     members = store.ring().members
     is_whole = all(store.reachable(one.number) and one.region == members[0].region for one in members)
     if not is_whole:
-        raise CallerError("loading in blocks needs a single region, with all members up; use KV.PUT")
+        raise CallerError("a bulk load needs a single region, with all members up; use KV.PUT")
     rows = decode_rows(LOADED_ROWS, arguments[6])
     types = {one: content_type(one) for one in dict.fromkeys([row[2] for row in rows])}
     if any(map(is_typed, types.values())):
-        raise CallerError("a block of rows cannot hold collections; use KV.PUT")
+        raise CallerError("a bulk load cannot store collections; use KV.PUT")
     encoder = RowEncoder(load, request, 1000 * store.bucket_properties(arguments[2]).ttl, server.clock.wall_ms())
     records = []
     for key, value, kind, expires_ms in rows:

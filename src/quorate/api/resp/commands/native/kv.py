@@ -309,9 +309,9 @@ COMMANDS = [
         kv_put,
         3,
         ANY_NUMBER,
-        "Put a value in place of what is there, or of what the context has seen",
+        "Replace the key's value, or the versions in a context",
         WRITE,
         "kv",
     ),
-    direct("kv.del", kv_del, 2, ANY_NUMBER, "Delete what is there, or what the context has seen", WRITE, "kv"),
+    direct("kv.del", kv_del, 2, ANY_NUMBER, "Delete the key's value, or the versions in a context", WRITE, "kv"),
 ]

@@ -27,9 +27,9 @@ def kv_relay(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RELAY member command argument … runs the command on that member, and returns its reply."""
     relay = connection.server.relay
     if relay is None:
-        raise CallerError("this node has no other members to relay to")
+        raise CallerError("this cluster has no other member to relay the command to")
     if max(map(len, arguments)) > RELAYED_WORD_BYTES_MAX:
-        raise CallerError(f"a relayed argument has at most {RELAYED_WORD_BYTES_MAX} bytes")
+        raise CallerError(f"an argument of KV.RELAY can have at most {RELAYED_WORD_BYTES_MAX} bytes")
     pending = connection.pending_reply()
     relay.send(arguments[1].decode(errors="replace"), arguments[2:], pending.unless_failed(pending.fill))
 
