@@ -61,13 +61,13 @@ def quorate_cluster(
     if cluster is not None:
         try:
             cluster.reset()
-        except quorate.QuorateError:  # An earlier test has closed or broken it.
+        except quorate.QuorateError:  # An earlier test has closed or broken this cluster.
             cluster.close()
     if cluster is None or cluster.closed:
         cluster = _quorate_clusters[kind] = quorate.local(nodes, as_redis=as_redis)
     request.node.stash[_CLUSTER] = cluster
     with pytest.MonkeyPatch.context() as patch:
-        for setting in ("USER", "PASSWORD", "TLS", "CA", "CERTIFICATE"):  # These belong to another cluster.
+        for setting in ("USER", "PASSWORD", "TLS", "CA", "CERTIFICATE"):  # These variables belong to another cluster.
             patch.delenv(f"QUORATE_{setting}", raising=False)
         patch.setenv("QUORATE_NODE", cluster.address)
         yield cluster
@@ -81,7 +81,7 @@ def quorate_db(quorate_cluster: LocalCluster) -> Client:
 
 
 def _kind(test: pytest.Item, defaults: dict[str, Any]) -> tuple[int, bool]:
-    """Return `nodes` and `as_redis`. A marker overrides the defaults, and those of the test's class and module."""
+    """Return `nodes` and `as_redis`. A test's marker overrides those of its class and module, and the defaults."""
     options = {"nodes": 1, "as_redis": False} | defaults
     markers = list(test.iter_markers("quorate"))
     for marker in reversed(markers):

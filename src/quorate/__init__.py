@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from quorate import _compiled as _compiled  # Before any other module of the package: it decides how they are loaded.
+# This must be imported first, because it decides how the package's other modules are loaded.
+from quorate import _compiled as _compiled
 
 TYPE_CHECKING = False  # Importing it from `typing` would take longer than the rest of this file.
 if TYPE_CHECKING:

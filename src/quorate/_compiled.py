@@ -27,7 +27,7 @@ from importlib.util import source_hash, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
-TYPE_CHECKING = False  # As in `__init__.py`.
+TYPE_CHECKING = False  # Avoids importing `typing`, as in `__init__.py`.
 if TYPE_CHECKING:
     from typing import Final
 
@@ -113,7 +113,7 @@ class CompiledModules:
 
 
 def run_upon_sources() -> None:
-    """Restart this command on the sources, unless it runs on them already."""
+    """Restart this command with the plain Python sources, unless it already uses them."""
     if COMPILED:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], {**os.environ, "QUORATE_PURE": "1"})
 
@@ -129,7 +129,7 @@ def build_path() -> Path:
 
 
 def _reason_for_sources(build: Path | None) -> str:
-    """Why the sources run; empty if the compiled modules do."""
+    """Return why the plain Python sources are used, or "" if the compiled modules are."""
     if build is None:
         return "not compiled"
     if os.environ.get("QUORATE_PURE") == "1":
@@ -140,7 +140,7 @@ def _reason_for_sources(build: Path | None) -> str:
 _BUILD_PATH = build_path() if BUILDS_PATH.exists() else None
 REASON_FOR_SOURCES: Final = _reason_for_sources(_BUILD_PATH)
 COMPILED: Final = not REASON_FOR_SOURCES
-"""Do the compiled modules run?"""
+"""True if the compiled modules are in use."""
 BUILD: Final = "compiled" if COMPILED else f"pure Python: {REASON_FOR_SOURCES}"
 
 if COMPILED and _BUILD_PATH:

@@ -39,7 +39,7 @@ _PR_SET_PDEATHSIG: Final = 1
 _TIME_ERROR: Final = 5
 """What adjtimex(2) returns if the clock is not synchronised."""
 _TIMEX_BYTES: Final = 512
-"""More than the argument of adjtimex(2) takes on any machine."""
+"""A buffer size that fits the argument of adjtimex(2) on any machine."""
 
 
 # Disks.
@@ -115,14 +115,14 @@ class MemoryFile:
                 raise
 
     def write(self, content: bytes, offset: int) -> None:
-        """Raises `OSError`."""
+        """Overwrite the file's content. Raises `OSError`."""
         if self._map is None:
             os.pwrite(self._descriptor, content, offset)
         else:
             self._map[offset : offset + len(content)] = content
 
     def close(self) -> None:
-        """The file stays."""
+        """Close the file without removing it."""
         if self._map is not None:
             self._map.close()
         os.close(self._descriptor)
@@ -164,7 +164,7 @@ def _shared_memory() -> Any:
 
 
 def _shared_memory_name(path: Path) -> str:
-    """macOS allows 31 characters."""
+    """Return a short name for the object, because macOS allows only 31 characters."""
     return f"/quorate-{hashlib.blake2b(os.fsencode(path.name), digest_size=10).hexdigest()}"
 
 
@@ -276,7 +276,8 @@ def control_group_limits(root: Path = _CONTROL_GROUPS, own_groups: Path = _OWN_G
             _, controllers, group = line.split(":", 2)
             groups.update(dict.fromkeys(groups.keys() & controllers.split(","), group))
     found = []
-    for controller, name in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):  # Versions 2 and 1.
+    # The files for cgroup v2 and v1.
+    for controller, name in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
         own = Path(groups[controller].lstrip("/"))
         found += [root / controller / folder / name for folder in (own, *own.parents)]
     return found
@@ -342,7 +343,7 @@ def _c_function(name: str) -> Any:
 
 def keep_alive(connection: socket.socket, interval_s: int, probes: int) -> None:
     """Probe an idle connection every `interval_s` seconds, and close it after `probes` unanswered probes."""
-    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # The second is macOS's name.
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # macOS uses the second name.
     set_socket_option(connection, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in ((idle, interval_s), ("TCP_KEEPINTVL", interval_s), ("TCP_KEEPCNT", probes)):
         if hasattr(socket, name):
@@ -362,7 +363,7 @@ def peer_closed(descriptor: int) -> bool:
 
 
 def _at_end_of_stream(descriptor: int) -> bool:
-    """For a socket that is readable."""
+    """True if a readable socket has reached the end of its stream."""
     borrowed = socket.socket(fileno=descriptor)
     try:
         return not borrowed.recv(1, socket.MSG_PEEK)

@@ -20,8 +20,10 @@ def settle_garbage_collector() -> None:
 
 
 def collect_young_objects() -> None:
-    """Python starts a collection when objects grow in number. A full cache of pages frees as many rows as it gains, so
-    all of them would wait for one long collection. After their first, the collector ignores rows."""
+    """Collect the youngest generation now. Python starts a collection only when the number of objects grows, but a
+    full page cache frees as many rows as it adds. They would otherwise all wait for one long collection. The
+    collector ignores rows after their first one.
+    """
     if gc.isenabled():
         gc.collect(int(gc.get_count()[1] >= gc.get_threshold()[1]))
 
@@ -29,9 +31,9 @@ def collect_young_objects() -> None:
 def settle_allocator() -> None:
     """Have the C library reuse memory for buffers of up to `_REUSED_BYTES`.
 
-    Event loops read from TLS connections into a fresh buffer of 256 KiB, most of which they give back. The C library
-    maps pages for each, and unmaps them again, until it has seen a larger buffer come and go: measured, 30 µs instead
-    of 3 for a small message.
+    Event loops read from TLS connections into a fresh buffer of 256 KiB, most of which they free again. The C library
+    maps pages for each, and unmaps them again, until a larger buffer has been allocated and freed once. That was
+    measured at 30 µs instead of 3 for a small message.
     """
     buffer = bytearray(_REUSED_BYTES)
     del buffer

@@ -249,7 +249,7 @@ class LocalCluster(_Cluster):
         self._order("heal")
 
     def reset(self) -> None:
-        """Make a temporary cluster like new: no data, settings or faults. Clients lose their connections."""
+        """Reset a temporary cluster: remove all data, settings and faults. Clients lose their connections."""
         self._order("reset")
 
     def close_clients(self) -> None:
@@ -315,7 +315,7 @@ class AsyncLocalCluster(_Cluster):
         await asyncio.to_thread(self._order, "heal")
 
     async def reset(self) -> None:
-        """Make a temporary cluster like new: no data, settings or faults. Clients lose their connections."""
+        """Reset a temporary cluster: remove all data, settings and faults. Clients lose their connections."""
         await asyncio.to_thread(self._order, "reset")
 
     async def close(self) -> None:

@@ -45,7 +45,8 @@ def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN
 
 
 def _error(wording: str, advice: str) -> CallerError:
-    if wording.endswith(("' command", "must be positive")):  # These need no advice, and clients match all of them.
+    # These errors need no advice, and clients match their whole text.
+    if wording.endswith(("' command", "must be positive")):
         return CallerError(wording)
     return CallerError(f"{wording}: {advice}" if wording else advice)
 

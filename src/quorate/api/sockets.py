@@ -32,7 +32,7 @@ def lacks_certificate(transport: asyncio.BaseTransport) -> bool:
 
 
 def has_all(transport: asyncio.BaseTransport | None) -> bool:
-    """True if a closing TLS connection has sent all its data, and only waits for the client's confirmation."""
+    """True if a closing TLS connection has sent all its data, and only waits for the client to confirm the close."""
     if transport is None:
         return True
     encrypted = transport.get_extra_info("sslcontext") is not None

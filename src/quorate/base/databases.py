@@ -16,7 +16,7 @@ BUCKETS: Final = {number: b"redis-db-%d" % number for number in range(1, DATABAS
 PREFIXES: Final = (b"", *[bucket + b":" for bucket in BUCKETS.values()])
 """By database number: the prefix that turns a key of that database into its `bucket:key` name in database 0."""
 FUNCTIONS: Final = b"redis-functions"
-"""The bucket that stores the libraries of FUNCTION LOAD. It is part of no database, so FLUSHALL spares it."""
+"""The bucket that stores the libraries of FUNCTION LOAD. It is part of no database, so FLUSHALL does not delete it."""
 NUMBERS: Final = {bucket: number for number, bucket in BUCKETS.items()}
 
 

@@ -11,7 +11,9 @@ from enum import Enum
 
 
 class ReplyCode(Enum):
-    """The value is the phrase. If a reply has the phrases of several codes, the first in this list counts."""
+    """The code of an error reply. Its value is the fixed phrase. If a reply has several such phrases, the first in
+    this list counts.
+    """
 
     COLLECTION_REPLACED = "this collection has expired, or clients have removed or replaced it"
     RETRY_UNTRACEABLE = "an earlier attempt may have been done, and the key has changed too much since to tell"

@@ -59,7 +59,7 @@ class Task:
         self._woken_ms = self._hurried_ms = inf
         """The delays that `wake` and `hurry` have requested during a step, or before the start."""
         self._backoff_ms = 0.0
-        """Zero unless the last step has failed."""
+        """The delay before the next retry. Zero unless the last step has failed."""
         self._has_new_error = False
         self._steps = self._errors = 0
         self._last_error: str | None = None
@@ -158,7 +158,7 @@ class Task:
         self.record_error(error)
         self._end_step(None)
         if not isinstance(error, StorageError):
-            # Raise it in a callback of its own: whatever resumed the step is not to blame.
+            # Raise it in a separate callback, so that it is not attributed to the code that resumed the step.
             self._scheduler.call_soon(partial(_raise, error))
 
     def _end_step(self, delay_ms: float | None) -> None:

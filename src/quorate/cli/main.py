@@ -88,7 +88,7 @@ Commands without a module come from another package, through the entry point gro
 """
 
 SYNONYMS = {"set": "put", "del": "delete", "rm": "delete", "ls": "keys", "scan": "keys", "info": "status"}
-"""What other tools call our commands. An unknown command with such a name gets ours as the suggestion."""
+"""The names that other tools use for our commands. If a user types one, our command is suggested."""
 
 
 class LazyGroup(click.Group):

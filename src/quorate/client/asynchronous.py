@@ -41,7 +41,7 @@ _CHANGE_POLLS_MAX = 6_000
 _POLLS_PER_STATUS = 20
 _RING_POLLS_MAX = 20
 _GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
-"""These change only when the replicas have the data."""
+"""A change of these properties takes effect only when the new replicas have the data."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """The values of the properties that a node leaves out of its reply."""
 _RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
@@ -66,7 +66,8 @@ class Client:
     async def close(self) -> None:
         """Close all connections. Idempotent.
 
-        Asynchronous calls that are under way end as if their connections were lost, and others in their own time.
+        Asynchronous calls in progress fail as if their connections were lost. Other calls run until they finish or time
+        out.
         """
         await self._calls.close()
 

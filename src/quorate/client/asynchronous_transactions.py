@@ -31,7 +31,7 @@ class Transaction:
         self._calls = calls
         self._time = time
         self._snapshot = snapshot
-        """The keys' values when the previous run met a conflict. They need no read."""
+        """The keys' values as returned with the previous run's conflict, which therefore need not be read again."""
         self._reads: Replies = {}
         self._writes: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""

@@ -26,7 +26,7 @@ _FORM: Final = "write quorate://user:password@host:port,host:port, or quorates:/
 
 
 class _NotGiven(str):
-    """Tells a default from the same text given as an argument."""
+    """Marks a default value, to distinguish it from the same text passed as an argument."""
 
 
 SEEDS_DEFAULT: Final = _NotGiven(f"127.0.0.1:{_PORT_DEFAULT}")

@@ -81,7 +81,7 @@ class TypedCodec:
         return TypedCodec, (self._kind,)
 
     def encode(self, value: Any) -> tuple[bytes, str]:
-        # The JSON of another class would pass as this one if all fields have defaults.
+        # If all fields have defaults, the JSON of another class would be accepted as this one.
         if self._is_record and not isinstance(value, self._kind):
             raise CallerError(f"this bucket stores values of type {self._name}, not {type(value).__name__}")
         try:
@@ -117,13 +117,13 @@ class TypedCodec:
         if not self._add(fields, new, meaning):
             if self._reencode(data) != meaning:
                 raise refusal(fields[0].path, "a validator of this type changes the value on every read")
-            # A field that changes the value is known under another name, and would undo the update.
+            # If adding the field changes the value, the type knows it under another name, and it would undo the update.
             fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
         check_agreement(fields)
         return msgspec.json.encode(new)
 
     def _add(self, fields: list[Field], document: Any, meaning: bytes) -> bool:
-        """Add `fields` to their objects in `document`, if the type still reads it as `meaning` then."""
+        """Add `fields` to their objects in `document`, provided that the type still decodes the result as `meaning`."""
         for field in fields:
             field.owner[field.name] = field.value
         with suppress(ValueError):

@@ -1,1 +1,1 @@
-"""The dashboard: a page that every node serves at /ui/, and that asks that node over the HTTP API."""
+"""The dashboard: a page that every node serves at /ui/, and that gets its data from that node's HTTP API."""

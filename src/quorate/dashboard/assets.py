@@ -1,7 +1,7 @@
 """The files of the dashboard, read once from the package.
 
-They are served as they are in the source: no build step, nothing from elsewhere. One flat folder, so that a name is
-either one of its files or nothing: no path is ever made of what somebody asks for.
+They are served unchanged, with no build step and no external resources. They are in one flat folder and are looked up
+by name, so a request never becomes a file path.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class Asset(msgspec.Struct, frozen=True):
     body: bytes
     content_type: str
     etag: str
-    """With its quotes. It changes with the content."""
+    """The entity tag, including its quotes. It changes with the content."""
 
 
 def load_assets() -> dict[str, Asset]:
-    """All files by their names; the page itself also by the empty one."""
+    """Return all files by name. The page itself is also listed under the empty name."""
     found: dict[str, Asset] = {}
     for file in files("quorate.dashboard").joinpath("static").iterdir():
         content_type = CONTENT_TYPES.get(file.name.rpartition(".")[2])

@@ -49,7 +49,7 @@ class Database:
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
         """For each list of keys, the transactions that wait for their locks and will run as one batch."""
         self.waiting_for: dict[Key, Any] = {}
-        """For each of their keys, the latest small batch among those."""
+        """For each key of the transactions in `waiting`, the latest small batch that uses it."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
 

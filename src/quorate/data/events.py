@@ -1,7 +1,7 @@
 """Turns the writes of a command into keyspace events, with the names and classes of Redis.
 
-A session notes what each of its puts has done, and announces that once the command has ended. In a transaction, only
-the attempt that commits leaves notes. Writes that come through other protocols are named after the type of their key.
+A session records the effects of each of its puts, and announces them once the command has ended. In a transaction, only
+the attempt that commits counts. Writes that come through other protocols are named after the type of their key.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _BY_EFFECT: Final = {
     LIST: b"lpush",
     REMOVED + LIST: b"lpop",
 }
-"""The event of a command that has none of its own name."""
+"""The event for each effect, for commands that have no event of their own."""
 _EVENT_OF: Final = {
     name.encode(): event.encode()
     for event, names in {
@@ -144,7 +144,8 @@ def named(writes: list[Write]) -> list[tuple[Key, list[Event]]]:
             by_command.append((command, {}))
         by_command[-1][1].setdefault(key, []).extend(effects)
     for command, by_key in by_command:
-        is_flush = bool(command) and command[0].lower().startswith(b"flush")  # Only change feeds report its deletes.
+        # A flush's deletes appear only in change feeds.
+        is_flush = bool(command) and command[0].lower().startswith(b"flush")
         keys = [(key, _names(command, effects)) for key, effects in by_key.items()]
         if len(keys) > 1:
             keys.sort(key=lambda one: not any(name in _FIRST for name in one[1]))
@@ -179,7 +180,9 @@ def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
 
 
 def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """Return a command's events for a key that it writes and for one that it removes from, where it has its own."""
+    """Return a command's own events, if it has any: one for a key that it writes, and one for a key that it removes
+    from.
+    """
     name = command[0].lower() if command else b""
     if name in (b"rename", b"renamenx"):
         return b"rename_to", b"rename_from"

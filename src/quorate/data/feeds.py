@@ -31,7 +31,7 @@ Event = Literal["set", "del", "expired"]
 class KeyChange(NamedTuple):
     key: bytes
     event: Event
-    """The event is `set` if the key holds a value of any type."""
+    """The kind of change. It is `set` if the key holds a value of any type."""
     result: GetResult
     """The key's current value. For a collection that is too large for one reply, it has only the context."""
 

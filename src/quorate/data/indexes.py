@@ -170,7 +170,7 @@ class Walk:
         """The entries of the latest listing whose keys have not been read yet."""
         self._found: set[bytes] = set()
         self._ahead: list[Hit] = []
-        """Hits whose places are in `rest`."""
+        """The hits that were found early, and whose positions are still in `rest`."""
         self._largest_bytes = self._misses = 0
         self.rest: IndexRange | None = span
         """The part of the span that has not been covered yet, or None at its end."""

@@ -59,7 +59,9 @@ class LocalControl(Protocol):
 
 
 class Order(msgspec.Struct, frozen=True):
-    """A request of `quorate.local()` to its supervisor. The first is `start`, and only that has the later fields."""
+    """A request from `quorate.local()` to its supervisor. The first request is `start`, and only that one uses the
+    later fields.
+    """
 
     id: int
     do: Literal["start", "kill", "restart", "partition", "heal", "reset"]

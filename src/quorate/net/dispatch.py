@@ -17,7 +17,7 @@ from quorate.net.requests import BLOCK_MASK, IdBlock, Operation
 Handler = Callable[[int, Any, float], None]
 """Called with the sender's number, the message, and the milliseconds that the message spent in transit."""
 Check = Callable[[Any], None]
-"""Raises `PeerError` if the message is invalid."""
+"""A function that raises `PeerError` if the message is invalid."""
 
 
 class Dispatch:

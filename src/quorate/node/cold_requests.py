@@ -60,7 +60,7 @@ _WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
 
 _Request = GetRequest | PutRequest | ExpiryRequest
 _Needs = tuple[Sequence[object], Find]
-"""The lanes in which a message keeps its order, and the function that finds its cold rows."""
+"""The queues ("lanes") in which a message keeps its order, and the function that finds its cold rows."""
 
 
 class ColdRequests(Component):
@@ -70,7 +70,9 @@ class ColdRequests(Component):
         self._cold = cold = node.storage.cold_reads
         self._pages = node.storage.cold_pages
         self._resumed_request: object = None
-        """The request or message whose wait has just ended. It passes, although later ones wait in its lanes."""
+        """The request or message whose wait has just ended. It runs now, although later ones are waiting in its
+        queues.
+        """
         self._disconnections: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
         cold.on_switch = self._on_switch
@@ -166,7 +168,7 @@ class ColdRequests(Component):
             return self._needs_of_request(message.request)
         if issubclass(kind, GroupMessage):
             return self._needs_of_group(member, message)
-        if kind is LeaseEnd:  # It must not pass the request for its lease.
+        if kind is LeaseEnd:  # This message must not overtake the request for its lease.
             return [(member, message.number)], list
         has_key = message.checks_key or kind in _READS or kind in _WRITES
         if not has_key or not is_storage_key(message.key, self._view.ring.partitions):

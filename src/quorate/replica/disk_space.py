@@ -26,7 +26,7 @@ from quorate.metadata.workers import split_worker_name
 CHECK_INTERVAL_MS: Final = 1_000
 RESERVE_CHECK_INTERVAL_MS: Final = 100
 AMPLE_BYTES: Final = 16_384 * MIB
-"""With this much room, the disk cannot fill within `CHECK_INTERVAL_MS`."""
+"""With this much free space, the disk cannot fill within `CHECK_INTERVAL_MS`."""
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
 DELETES_SHARE: Final = 0.01

@@ -1,7 +1,7 @@
 """Saves checkpoints of the hash trees, and restores the trees at a start without reading any record.
 
 Each partition has its own checkpoint, which names the first row of the journal (`dynamo.store.journal`) that it lacks.
-So partitions are saved a few at a time, while writes go on. The *head* then moves the journal's start forward.
+So partitions are saved a few at a time, while writes continue. The *head* then moves the journal's start forward.
 
 Nothing here needs an fsync: a power failure loses only the latest batches, with their records and rows alike. A
 partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
@@ -33,7 +33,9 @@ _STEP_PARTITIONS: Final = 16
 
 Document = TypeVar("Document")
 Shape = tuple[int, int, Scheme, dict[bytes, Scheme]]
-"""What trees were built for: partitions, leaves in each, the default scheme, and the buckets with other schemes."""
+"""The parameters that the trees were built with: partitions, leaves in each, the default scheme, and the buckets
+with other schemes.
+"""
 
 
 class _Head(msgspec.Struct, frozen=True):

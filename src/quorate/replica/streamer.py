@@ -45,7 +45,7 @@ spends time skipping removed keys."""
 CHUNK_BUCKETS: Final = 16
 """The `buckets` scan yields to the event loop after this many seeks."""
 SNAPSHOT_CHUNKS: Final = 64
-"""`snapshot` takes a new one after this many chunks, because a snapshot holds memory and files."""
+"""`snapshot` opens a new snapshot after this many chunks, because an open one holds memory and files."""
 
 T = TypeVar("T")
 

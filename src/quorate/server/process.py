@@ -193,7 +193,9 @@ class NodeProcess:
                 return runner.run(self._run(clients, web))
 
     async def heal(self, damage: DamagedStore) -> None:
-        """Rebuild the store, and answer health checks meanwhile, or a liveness probe would end a long rebuild."""
+        """Rebuild the store. Health checks are answered in the meantime, or a liveness probe would kill a long
+        rebuild.
+        """
         assert self.healing is not None, "only a store on a disk can be damaged"
         async with health_answered(self._standing.listen["http"], self._tls, lambda: "rebuilding its damaged store"):
             await asyncio.to_thread(self.healing.rebuild, damage)

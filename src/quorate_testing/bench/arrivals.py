@@ -1,4 +1,4 @@
-"""When operations begin: in a closed loop, or on a schedule.
+"""Schedules the operations of a benchmark: in a closed loop, or at a fixed rate.
 
 In a *closed loop*, each worker waits for an answer before it sends its next request. This finds the maximum
 throughput. It hides stalls: while the cluster does not answer, no requests are sent that could be slow.
@@ -7,8 +7,8 @@ In an *open loop*, operations are due on a fixed schedule, however long the earl
 an operation was due, also if it was the load generator that was late (no coordinated omission). Operations beyond
 `IN_FLIGHT_MAX` are not sent, and fail as `NotSent`.
 
-The open loop starts what is due every `TICK_S`, so up to a tick of each latency is its own. The timers of the event
-loop are no finer: a shorter wait would keep a processor busy that nodes on the same machine could use.
+The open loop starts what is due every `TICK_S`, so it adds up to one tick to each latency. The timers of the event loop
+are no finer: a shorter wait would keep a processor busy that nodes on the same machine could use.
 
 Rejected: random (Poisson) arrivals. They are more realistic, but make short runs harder to compare.
 """

@@ -27,7 +27,7 @@ class StaleRead(QuorateError):
 
 
 class Verdict(msgspec.Struct):
-    """What the final read of every key found."""
+    """The result of the final read of every key."""
 
     keys: int = 0
     lost: int = 0

@@ -1,4 +1,4 @@
-"""Which key comes next: uniform, or zipfian or latest as in YCSB, the Yahoo! Cloud Serving Benchmark.
+"""Chooses the next key: uniform, or zipfian or latest as in YCSB, the Yahoo! Cloud Serving Benchmark.
 
 YCSB draws zipfian ranks out of 10^10, and spreads them over the keys by a hash. So the hottest key gets one request in
 26, however many keys there are. Ranks follow Gray et al., "Quickly generating billion-record synthetic databases"

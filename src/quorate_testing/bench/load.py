@@ -56,7 +56,9 @@ class Load(msgspec.Struct, frozen=True):
     """With `ycsb`, a value is a record of this many fields. 0: it is one piece of `value_bytes`."""
     field_bytes: int = 100
     process: int = 0
-    """Number of this process, from 0. `concurrency` and `rate` are its own; `keys` are those of all."""
+    """This process's index, from 0. `concurrency` and `rate` are for this process; `keys` is the total for all
+    processes.
+    """
     processes: int = 1
 
     def share(self, process: int, processes: int) -> Load:
@@ -87,7 +89,7 @@ class Bench:
         self._stopped = True
 
     async def preload(self) -> PhaseRecorder | None:
-        """Write this process's keys, and return what was measured if that is to be reported.
+        """Write this process's keys. Returns the measurements if this phase is to be reported.
 
         Raises the `QuorateError` of a key that fails `PRELOAD_ATTEMPTS` times.
         """

@@ -1,6 +1,7 @@
 """Charts of runs: latency by percentile, and throughput over time. They need matplotlib, from the extra `plots`.
 
-On the percentile axis each further nine takes the same room, so the slowest operations are as visible as the median.
+On the percentile axis, 90%, 99% and 99.9% are equally far apart, so the slowest operations are as visible as the
+median.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a phase of load has recorded, and its figures: throughput, latency percentiles and errors.
+"""Records the outcomes of one benchmark phase, and computes its throughput, latency percentiles and errors.
 
 Operations are counted in the window in which they were *due*, which is where their latency starts. So an operation that
 hangs shows in the window in which its user was waiting. Without windows, the whole phase is one window.
@@ -45,7 +45,7 @@ class PhaseRecorder:
         self._window_s = window_s
         self._began_unix_ms = int(time.time() * 1000)
         self._tallies: defaultdict[tuple[int, str], Tally] = defaultdict(Tally)
-        """By window and kind of operation."""
+        """The outcomes, by window and kind of operation."""
 
     def succeeded(self, due_s: float, kind: str, latency_s: float) -> None:
         """Record an operation that was due `due_s` after the start of the phase, and took `latency_s`."""
@@ -58,7 +58,7 @@ class PhaseRecorder:
         self._tallies[int(due_s / self._window_s), kind].errors[error] += 1
 
     def add(self, other: PhaseRecorder) -> None:
-        """Add what another process has recorded of the same phase."""
+        """Add another process's outcomes for the same phase."""
         self.seconds = max(self.seconds, other.seconds)
         self._began_unix_ms = min(self._began_unix_ms, other._began_unix_ms)
         for place, tally in other._tallies.items():

@@ -38,7 +38,9 @@ WORKLOADS: Final = {
 }
 NOT_APPLICABLE: Final = {"e": "it scans the keys that follow a start key, and keys are ordered only within a {tag}"}
 VALUES: Final = 64
-"""Values are made in advance and used in turn. With this many, no two in a compressed block are alike."""
+"""Number of values that are generated in advance and reused. It is large enough that compression finds no
+duplicates.
+"""
 
 _decode_record: Final = msgspec.msgpack.Decoder(dict[str, bytes]).decode
 
@@ -102,7 +104,7 @@ class YcsbBench(Bench):
     async def _insert(self) -> None:
         key = key_name(next(self._new_numbers))
         await self._put(key)
-        self._keys.append(key)  # Reads may choose it only now that it is acknowledged.
+        self._keys.append(key)  # Reads may choose this key only after its insert is acknowledged.
 
     async def _read_modify_write(self) -> None:
         key = self._next_key()

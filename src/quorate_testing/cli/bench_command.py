@@ -224,7 +224,7 @@ class _Printer:
         self._with_windows = with_windows
         self._file = file
         self.failed = False
-        """A check has found a write that was missed or lost."""
+        """True if a check has found a missed or lost write."""
         if not as_json:
             click.echo(TITLES)
 

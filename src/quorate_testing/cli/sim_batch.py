@@ -68,7 +68,7 @@ def _run_once(seeds: range, options: SimOptions, jobs: int) -> CheckedRuns:
 
 
 def _print_outcomes(judged: CheckedRuns, summary: Summary, as_json: bool) -> None:
-    """Show each outcome as it comes."""
+    """Print each outcome as it arrives."""
     columns = (TextColumn("simulating"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TimeRemainingColumn())
     console = Console(stderr=True)
     hidden = summary.seeds == 1 or not console.is_terminal

@@ -123,7 +123,7 @@ STATEMENTS: Final = (
 
 
 class _Commands:
-    """Replies with as many bytes as the last argument says."""
+    """A fake command handler, whose reply has as many bytes as the command's last argument specifies."""
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
         last = arguments[-1]

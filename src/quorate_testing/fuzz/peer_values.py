@@ -39,7 +39,7 @@ class PeerValues:
         """The ids of the latest requests that each member has sent."""
 
     def named(self, name: str) -> Any:
-        """A value for the field `name`, or `NOTHING`."""
+        """Return a plausible value for the field `name`, or `NO_VALUE`."""
         make = getattr(self, f"of_{name}", None)
         return NO_VALUE if make is None else make()
 

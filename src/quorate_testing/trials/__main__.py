@@ -3,8 +3,8 @@
     python -m quorate_testing.trials kill --cycles 200 --json kill.json
     python -m quorate_testing.trials all --cycles 10
 
-Exit code 1: a check found something; its folder is kept and named. A trial that this machine or user does not allow is
-named as skipped, with the reason, and is no failure.
+Exit code 1 means that a check failed; the trial's folder is then kept, and its path is printed. A trial that this
+machine or user cannot run is reported as skipped, with the reason, and does not count as a failure.
 """
 
 from __future__ import annotations

@@ -88,7 +88,7 @@ class RealNode:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
                 env=environment,
-                # Ctrl-C is for the trial, which ends its nodes itself.
+                # Only the trial should receive Ctrl-C, because it stops its nodes itself.
                 start_new_session=True,
             )
         finally:
@@ -106,7 +106,7 @@ class RealNode:
         await self._wait(lambda: self.clock_offset_ms == offset_ms, f"uses a clock that is {offset_ms} ms off")
 
     async def kill(self) -> None:
-        """`kill -9`; returns when the process is gone."""
+        """Send SIGKILL, and wait until the process has exited."""
         self._signal(signal.SIGKILL)
         await self.wait_ended()
 
@@ -116,7 +116,7 @@ class RealNode:
         high_water_mark_file(self.data / "store").unlink(missing_ok=True)
 
     async def terminate(self) -> int:
-        """SIGTERM; returns the exit code."""
+        """Send SIGTERM, and return the exit code."""
         self._signal(signal.SIGTERM)
         return await self.wait_ended()
 
@@ -225,7 +225,9 @@ class RealCluster:
         return self.nodes[member.number]
 
     def add_candidate(self) -> RealNode:
-        """A sixth node, which waits for `quorate join` when it is started. `ring` and `replicas` do not know it."""
+        """Add a sixth node, which waits for `quorate join` once it is started. `ring` and `replicas` do not include
+        it.
+        """
         new, peers = _member(NODES + 1, self._addresses), ",".join(one.peer_address for one in self.ring.members)
         listen = ("--client-listen", new.client_address, "--peer-listen", new.peer_address)
         return self._add(new, "--join", peers, "--host", new.host, *listen)
@@ -276,7 +278,7 @@ class RealCluster:
             await node.wait_connected(everybody - {node.name})
 
     async def stop_all(self) -> None:
-        """SIGTERM to all; raises `TrialError` unless each ends cleanly."""
+        """Send SIGTERM to all nodes. Raises `TrialError` unless each exits cleanly."""
         codes = await asyncio.gather(*(node.terminate() for node in self.nodes.values()))
         bad = [f"{node.name}: {code}" for node, code in zip(self.nodes.values(), codes, strict=True) if code]
         if bad:

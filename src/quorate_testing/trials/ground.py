@@ -84,7 +84,7 @@ class SmallDisk:
 
 @contextmanager
 def small_disk(path: Path) -> Iterator[SmallDisk]:
-    """A tmpfs on `path`, unmounted at the end."""
+    """Mount a tmpfs on `path` for the duration of the block."""
     need_root("mounting a small file system")
     path.mkdir()
     require_command("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=700", "tmpfs", str(path))

@@ -3,15 +3,16 @@
     n1 … n5   each in `quorate-PID-nI`, 198.18.X.I or 198.19.X.I on its `eth0`
     clients   in the root namespace, host 254 of that network, on the bridge
 
-Cuts and loss are nft rules on what comes *in* to a node, by its source, so a cut is one-way. Clients are never cut off:
-both sides of a partition take writes. 198.18.0.0/15 is set aside for tests of networks (RFC 2544); X follows the
-process id, and so do all names, so that trials do not meet and what is left of one that was killed can be told.
+Partitions and packet loss are nft rules on a node's incoming packets, by source, so each rule is one-way. Clients are
+never cut off: both sides of a partition accept writes. 198.18.0.0/15 is reserved for network tests (RFC 2544). X and
+all names derive from the process id, so concurrent trials do not collide, and the leftovers of a killed trial can be
+identified.
 
-Delay takes `tc netem`. On a kernel without it a switch in user space takes the bridge's place (`switch.py`), and where
-that is not possible either, trials go without delay and say so.
+Delays use `tc netem`. If the kernel lacks it, a user-space switch replaces the bridge (`switch.py`). If that is
+impossible too, trials run without delays and report that.
 
-Rejected: rules on loopback, where all nodes share one address and a rule can only name ports, which connections that
-a node has opened do not keep.
+Rejected: rules on loopback. All nodes share one address there, so a rule could only match ports, and outgoing
+connections have random ones.
 """
 
 from __future__ import annotations

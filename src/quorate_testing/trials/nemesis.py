@@ -150,8 +150,9 @@ async def reboot(scene: FaultTarget) -> None:
 
 
 async def lose_host(scene: FaultTarget) -> None:
-    """Cut off a host and then its power. Its disks are kept for the write-quorum check, which finds a write that was
-    acknowledged on only one host."""
+    """Partition a host, and then cut its power. Its disks are kept for the write-quorum check, which finds a write
+    that was acknowledged on only one host.
+    """
     net, hosts = scene.network, scene.cluster.hosts
     assert net is not None, "the trial has namespaces"
     for _ in range(scene.cycles):
@@ -159,7 +160,7 @@ async def lose_host(scene: FaultTarget) -> None:
         workers = [node for node in scene.cluster.nodes.values() if node.member.host == host]
         await scene.load(0.1, 0.6)
         await net.split([worker.number for worker in workers])
-        await scene.load(3.0, 5.0)  # Long enough for the workers to give up their peers, and to look for fallbacks.
+        await scene.load(3.0, 5.0)  # Long enough for the workers to mark their peers as down, and to choose fallbacks.
         for worker in workers:
             await worker.lose_power()
         await net.heal()

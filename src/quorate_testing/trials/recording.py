@@ -34,14 +34,14 @@ from quorate.base.ports import Engine, OpenReport, Space, WriteOperation
 RECORDED: Final = (Space.DATA, Space.HINTS)
 ENTRY_BYTES_MAX: Final = 256 * MIB
 _HEADER: Final = struct.Struct(">IBQ")
-"""Length of the body, kind, nanoseconds."""
+"""The header of an entry: the length of its body, its kind, and its time in nanoseconds."""
 
 
 class Kind(IntEnum):
     """The type of an entry in a side file."""
 
     BATCH = 1
-    """A batch goes to the engine; the body is [(space, key, value or None) …]."""
+    """A batch is passed to the engine. The body is [(space, key, value or None) …]."""
     DONE = 3
     """The engine stored the preceding batch."""
     REFUSED = 4
@@ -92,7 +92,7 @@ class RecordingEngine:
         self.reads = engine.reads
         self.pin = engine.pin
         self.get_many = engine.get_many
-        self.delete_range = engine.delete_range  # Nodes use it only in a space that is not recorded.
+        self.delete_range = engine.delete_range  # Nodes delete ranges only in a space that is not recorded.
         self.sync = engine.sync
         self.data_bytes = engine.data_bytes
         self.free_fraction = engine.free_fraction
@@ -156,7 +156,9 @@ def read_incarnation(folder: Path, name: str, number: int) -> Incarnation:
 
 
 def _entries(data: bytes, incarnation: Incarnation) -> Iterator[tuple[Kind, int, bytes]]:
-    """(kind, nanoseconds, body) of each whole entry; notes in `incarnation` if the last one is not whole."""
+    """Yield (kind, nanoseconds, body) of each complete entry. Marks `incarnation` as torn if the last one is
+    incomplete.
+    """
     offset = 0
     while offset < len(data):
         if offset + _HEADER.size > len(data):

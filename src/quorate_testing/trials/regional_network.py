@@ -4,9 +4,9 @@
     us:  n4 n5 n6 clients ── bridge ── wire ┼ switch in a process of its own, which delays frames by (source, target)
     ap:  …                                  ┘
 
-The kernel carries what stays in a region. Only frames between regions pass through Python, so the switch takes little
-time from the nodes: 12% of a core for 2,000 frames per second. It needs no `netem`. The root namespace is in the first
-region.
+The kernel carries the traffic within a region. Only frames between regions pass through Python, so the switch takes
+little time from the nodes: 12% of a core for 2,000 frames per second. It needs no `netem`. The root namespace is in the
+first region.
 
 The kernel also counts the bytes of each wire, and a wire that is down cuts its region off. Neighbours are permanent
 entries: packets to a region that is cut off vanish, as on the internet, instead of failing with an error.
@@ -102,12 +102,14 @@ class RegionalNetwork(Namespaces):
 
     def traffic(self, region: str) -> Traffic:
         counters = Path("/sys/class/net", self._wire(region), "statistics")
-        # What the kernel sends to a TAP device leaves the region.
+        # Frames that the kernel sends to a TAP device are leaving the region.
         return Traffic(*(int((counters / name).read_text()) for name in ("tx_bytes", "rx_bytes")))
 
     @contextmanager
     def among_clients(self, region: str) -> Iterator[None]:
-        """Sockets, threads and processes that this thread makes here belong to the clients of a region."""
+        """Within this block, sockets, threads and processes that this thread creates are in the namespace of a
+        region's clients.
+        """
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         there = os.open(f"/run/netns/{self.namespace(self.clients(region))}", os.O_RDONLY)
         try:
@@ -206,6 +208,6 @@ async def _closed(pipe: Connection) -> None:
 
 
 def _enter(namespace: int) -> None:
-    """Python 3.12 has `os.setns` for this."""
+    """Enter a network namespace. Python 3.12 has `os.setns` for this."""
     if CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
         raise OSError(get_errno(), "cannot enter a network namespace")

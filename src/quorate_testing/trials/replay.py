@@ -88,7 +88,7 @@ class Replay:
         self.violations += self.observer.violations
 
     def _changes_of(self, number: int, engine: Engine) -> Iterator[tuple[int, int, int, Change]]:
-        """(time in nanoseconds, member, position, change) of all that was stored by one node."""
+        """Yield (time in nanoseconds, member, position, change) for every batch that one node stored."""
         name = self._names[number]
         incarnations = [
             read_incarnation(self._folder, name, incarnation) for incarnation in incarnation_numbers(self._folder, name)

@@ -1,7 +1,7 @@
 """The trial of transactions: the simulator's clients and checks, on real processes that are killed, paused and cut off.
 
-After each of the first three quarters of the faults comes one change: a disk is wiped, a sixth node joins, and a node
-leaves. The faults go on during the join and the leave.
+The trial makes three changes, evenly spaced among the faults: a disk is wiped, a sixth node joins, and a node leaves.
+The faults continue during the join and the leave.
 
 `quorate backup` runs during the faults. In the end each backup is restored and checked like the cluster itself: the
 first as a whole into a new cluster, and the others bucket by bucket under new names.
@@ -40,7 +40,9 @@ RETRY_S: Final = 0.5
 
 
 class TransactionTrial:
-    """`table` has the outcomes and violations, and `faults` counts the faults and changes by kind."""
+    """One trial of transactions. `table` has the outcomes and violations, and `faults` counts the faults and changes
+    by kind.
+    """
 
     def __init__(self, folder: Path, new_cluster: Callable[[Path], RealCluster], seed: int, clients: int) -> None:
         self._folder = folder
@@ -63,7 +65,7 @@ class TransactionTrial:
         return sum(count for kind, count in self.faults.items() if kind not in CHANGES)
 
     async def run(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
-        """Raises `TrialError` if it cannot reach a verdict."""
+        """Run the trial. Raises `TrialError` if it cannot reach a verdict."""
         try:
             await self._open()
             await self._under_faults(network, cycles, say)
@@ -174,7 +176,7 @@ class TransactionTrial:
         self.faults["leave"] += 1
 
     async def _change(self, command: str, node: RealNode, took_effect: Callable[[], bool]) -> None:
-        """Repeat a command until it succeeds or `took_effect`: a fault may have cost it only its reply."""
+        """Repeat a command until it succeeds or `took_effect` is true, because a fault may have lost only its reply."""
         deadline = time.monotonic() + WAIT_S
         while True:
             code, _, errors = await self._quorate(command, node.name, "--yes")

@@ -289,7 +289,7 @@ class Client:
             entry.attempts_unknown = 1
             workload.count(f"{kind} unknown")
         except CallerError as error:
-            # The one mistake that these clients make: too many siblings without a context.
+            # The only caller error that these clients can cause is too many siblings without a context.
             assert "sibling" in str(error), error
             workload.count(f"{kind} refused")
         except Unavailable:
@@ -322,7 +322,7 @@ class Client:
 
 
 def stored_operation(operation: int) -> int:
-    """An operation id as records keep it (`api.resp.commands.native.kv`)."""
+    """Convert an operation id to the form in which records store it (`api.resp.commands.native.kv`)."""
     return xxh3_64_intdigest(b"%d" % operation) or 1
 
 

@@ -246,7 +246,7 @@ class RocksDbEngine:
         return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
 
     def check_place(self) -> None:
-        """Raises `StorageError` if the store's directory is gone, replaced or read-only."""
+        """Raise `StorageError` if the store's directory is missing, replaced or read-only."""
         self._presence.check(files=False)
 
     def tables(self) -> dict[str, int]:

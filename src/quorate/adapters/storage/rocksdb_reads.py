@@ -29,14 +29,18 @@ WAIT_MIN_S: Final = 0.000_15
 FAST_READS: Final = 100
 """The disk counts as fast after this many fast reads in a row."""
 SLOW_READS: Final = 3
-"""The disk counts as slow after this many slow reads of cold rows. A single one may have lost the processor."""
+"""The disk counts as slow after this many slow reads of cold rows. A single slow read may only have been
+descheduled.
+"""
 _SAMPLING_SHARE: Final = 0.001
 """The share of its time for which the event loop may wait for samples."""
 _OPENED_TOGETHER: Final = 16
 
 
 class RocksDbReads:
-    """`families` are the engine's column families, by space. `is_slow` is the assumption until reads are measured."""
+    """Prefetches cold rows in threads. `families` are the engine's column families, by space. `is_slow` is the
+    assumption until reads are measured.
+    """
 
     def __init__(self, families: list[Rdict], deliver: Deliver, is_slow: bool) -> None:
         self._families = families

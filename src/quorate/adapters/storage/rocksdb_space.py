@@ -78,7 +78,9 @@ class RocksDbSpace:
         return sum(int(family.property_value(name) or 0) for family in self._families())
 
     def flush(self, records_too: bool = True) -> None:
-        """Write memtables to tables. A log file stays until every family has flushed what it wrote there."""
+        """Write memtables to tables. A log file is deleted only when every column family has flushed its writes from
+        that log.
+        """
         with self._as_storage_errors():
             for space, family in enumerate(self._families()):
                 if records_too or space != Space.DATA:

@@ -129,7 +129,7 @@ async def answer_candidates(
 
 
 class Hello(NamedTuple):
-    """What a node says about itself before authentication."""
+    """The information that a node sends about itself before authentication."""
 
     cluster_id: str
     """The node's cluster, or "" if it is not a member yet."""

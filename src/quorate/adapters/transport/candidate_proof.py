@@ -1,4 +1,4 @@
-"""How a member checks a candidate: that it owns its id, and that it connects from the right address.
+"""Lets a member check that a candidate owns its id, and that it connects from the right address.
 
 The id is derived from a public key, and the candidate signs the TLS channel (`tls.channel_of`). So a third party that
 knows the cluster secret cannot relay the proof, pose as the candidate, and receive the membership key.

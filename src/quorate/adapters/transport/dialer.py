@@ -98,7 +98,7 @@ class Dialer:
     def _attempt(self) -> None:
         self._timer = None
         if self._task is not None and not self._task.done():
-            return  # The attempt under way will report its own outcome.
+            return  # The attempt in progress will report its own outcome.
         elsewhere = self.elsewhere(self.member, self._failures)
         self._task = asyncio.get_running_loop().create_task(self._dial(self.member, elsewhere))
 

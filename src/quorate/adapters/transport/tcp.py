@@ -265,7 +265,8 @@ class TcpTransport:
         self._ready[number] = connection
         self._displaced_since_ms = inf
         if connection.dialled is None and number in self._dialers:
-            # An own attempt that succeeded later would replace this connection, and its requests in flight would fail.
+            # If this node's own dial succeeded later, it would replace this connection, and fail its requests in
+            # flight.
             self._dialers[number].cancel_attempt()
             for attempt in self._handshakes_with(number):
                 attempt.end(None)

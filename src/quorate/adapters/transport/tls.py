@@ -115,7 +115,8 @@ def _fresh_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(datetime.datetime(2020, 1, 1))
-        .not_valid_after(datetime.datetime(9999, 12, 31, 23, 59, 59))  # It lives as long as this process.
+        # The certificate is valid for as long as this process runs.
+        .not_valid_after(datetime.datetime(9999, 12, 31, 23, 59, 59))
         .sign(key, None)
     )
     private = key.private_bytes(

@@ -175,7 +175,7 @@ class Endpoint:
     def _verify(
         self, connection: HttpConnection, caller: _Caller, path: str, headers: MultiMapping[str], body: bytes
     ) -> None:
-        """Raises `TableError` if the signature is wrong."""
+        """Verify the request's signature. Raises `TableError` if it is wrong."""
         server, (login, signature, secret) = self._server, caller
         try:
             if secret:

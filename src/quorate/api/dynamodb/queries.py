@@ -1,4 +1,4 @@
-"""Query and Scan."""
+"""The operations Query and Scan."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ from quorate.interface.store import OTHER_SEGMENT, partitions_of_segment
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
 _INDEX_SEGMENTS_MAX: Final = 32
-"""Each segment passes over all entries of an index. With more segments, reading a part of the table may cost less."""
+"""Each segment of a scan reads all entries of an index. With more segments than this, reading a part of the table
+may cost less.
+"""
 
 
 async def query(call: Call, request: Document) -> Document:

@@ -76,7 +76,7 @@ class Retries:
         earlier = self._running.get(key) or self._finished_requests.get(key)
         if earlier is not None:
             if entry.number <= 1 and earlier.number <= 1:
-                return await run(attempt)  # Both are first attempts, so this client reuses its invocation ids.
+                return await run(attempt)  # Both requests are first attempts, so this client reuses its invocation ids.
             if earlier.reply is not None or key in self._running:
                 return earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
             attempt.is_retry = entry.number != earlier.number + 1

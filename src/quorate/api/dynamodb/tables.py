@@ -97,7 +97,7 @@ async def delete_table(call: Call, request: Document) -> Document:
     except TableError as error:
         if error.kind != "ResourceNotFoundException" or not _is_retry(call):
             raise
-    # The table that an earlier attempt found is gone, and its description with it.
+    # The table that an earlier attempt found has been deleted, along with its description.
     return {"TableDescription": {"TableName": name, "TableId": table_id, "TableStatus": "DELETING"}}
 
 

@@ -1,4 +1,4 @@
-"""TransactWriteItems and TransactGetItems."""
+"""The operations TransactWriteItems and TransactGetItems."""
 
 from __future__ import annotations
 

@@ -363,7 +363,8 @@ class ServerState:
         self.on_empty: Callable[[], None] = lambda: None  # Called when the last connection has closed.
         self.command_log = CommandLog()
         self.activity: Activity | None = None  # None in tests, and while the node is joining.
-        self.redis: RespServer | None = None  # Runs the dashboard's commands. None like `activity`.
+        # Runs the dashboard's commands. None in tests, and while the node is joining.
+        self.redis: RespServer | None = None
         self._connections_max = connections_max
         self._id_prefix = secrets.token_hex(4)
         self._requests = 0

@@ -20,7 +20,9 @@ from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
 BODY_BYTES_MAX: Final = 12 * KIB
-"""Both limits together do not exceed the size of the head that any client may send."""
+"""The largest body that is handled directly. With the limit on the head, it is no more than any client may send as a
+head.
+"""
 
 _LINE: Final = "POST / HTTP/1.1\r\n"
 _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))

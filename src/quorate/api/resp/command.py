@@ -17,7 +17,7 @@ from quorate.base.limits import COMMAND_ARGUMENTS_MAX
 ANY_NUMBER = 1 << 16
 """The usual limit on a command's arguments. Handlers may go through that many without a pause."""
 VERY_MANY = COMMAND_ARGUMENTS_MAX
-"""The limit of commands that programs give whole lists of keys or members. They must work in steps."""
+"""The limit for commands that programs call with long lists of keys or members. Their handlers must work in steps."""
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -98,7 +98,9 @@ class Command:
         self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
         """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
         self.in_sequence: Command | None = None
-        """The form that joins its connection's sequence (`sequences`). None if the command runs alone there."""
+        """The handler that runs the command as part of its connection's sequence (`sequences`). None if it must run
+        alone.
+        """
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
         self.arguments_max = arguments_max

@@ -25,7 +25,9 @@ _NUMBER_BITS: Final = 53
 _WAITS_MS: Final = (1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 """The pauses between checks for a position that was requested from other nodes."""
 _TEXT_MAX: Final = 64 * MIB
-"""Positions that are very long members evict others beyond this total length."""
+"""The limit on the total length of stored positions, which can be very long members. Beyond it, the oldest are
+evicted.
+"""
 
 CURSOR_MAX: Final = (1 << 63) - 1
 CURSOR_CHANNEL: Final = b"\0cursor"

@@ -100,7 +100,7 @@ class Tracking:
             self._scheduler.call_soon(lambda: self._send(tracker, None))
             return
         connection, had_room = tracker.connection, self._held_bytes <= limits.TRACKED_BYTES_MAX
-        with suppress(CallerError):  # The command fails in the same way.
+        with suppress(CallerError):  # The command itself fails with the same error.
             names = connection.key_names(command, arguments, selected)
             for name, given in zip(names, command.keys(arguments), strict=True):
                 readers = self.readers.setdefault(split_name(name), {})
@@ -128,7 +128,8 @@ class Tracking:
         for number, name in self.readers.pop((change.bucket, change.key), {}).items():
             tracker = None if number in self.broadcasts else self.trackers.get(number)
             if tracker is not None and _is_own(tracker, change):
-                self.readers[change.bucket, change.key] = {number: name}  # The client keeps its copy.
+                # No invalidation is sent, so the client keeps its cached copy.
+                self.readers[change.bucket, change.key] = {number: name}
                 continue
             self._held_bytes -= _size_of(name)
             if tracker is not None and _should_notify(tracker, change):

@@ -213,7 +213,7 @@ class Cluster(NamedTuple):
             return link.document(*arguments, write=write)
 
     def at(self, member: dict[str, Any]) -> MemberRoute:
-        """Return the way to `member`: its own address, unless `member_routes` has marked it as relayed."""
+        """Return the route to `member`: its own address, unless `member_routes` has marked it as relayed."""
         if member.get("relayed"):
             return MemberRoute(self, ("KV.RELAY", member["name"]))
         return MemberRoute(self._replace(node=member["client_address"]))

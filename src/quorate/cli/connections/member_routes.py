@@ -1,7 +1,7 @@
 """Chooses how maintenance commands reach each member: at its own address, or relayed by the node that --node names.
 
-Behind a forwarded port, the members' addresses lead nowhere, or to another cluster on the operator's machine. The
-choice is made once, before the work begins, so that no connection attempt prolongs a backup's pause.
+Behind a forwarded port, the members' addresses are unreachable, or belong to another cluster on the operator's machine.
+The choice is made once, before the work begins, so that no connection attempt prolongs a backup's pause.
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ def _count(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int |
     try:
         for keys, more in link.pages(["KV.QUERY", bucket, name], None if count_all else COUNTED_MAX):  # noqa: B007
             count += len(keys)
-    except (CallerError, Unavailable):  # It is still being built, or belongs to a DynamoDB table.
+    except (CallerError, Unavailable):  # The index is still being built, or belongs to a DynamoDB table.
         return None, False
     return count, more
 

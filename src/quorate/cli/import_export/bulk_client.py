@@ -171,7 +171,7 @@ class BucketSink:
             await self._require_members(key, part)
 
     async def _require_members(self, key: bytes, part: Value) -> None:
-        """Raises `CallerError` unless the key has as many members as all parts so far."""
+        """Raise `CallerError` unless the key has as many members as all parts so far."""
         kind = part.content_type.removeprefix("application/vnd.quorate.").removesuffix("+json")
         if kind not in _COUNTS:
             return

@@ -210,7 +210,7 @@ def _journal_base_path(file: Path) -> Path:
 
 
 async def _announce_ttl(access: ClusterAccess, bucket: bytes, file: Path) -> None:
-    # Ignore errors here: the import itself will meet and report them.
+    # Ignore errors here: the import itself will find and report them.
     with contextlib.suppress(CallerError, Unavailable):
         if ttl := (await access.bucket(bucket).properties())["ttl"]:
             click.echo(

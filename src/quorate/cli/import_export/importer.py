@@ -56,7 +56,7 @@ InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 
 
 class _InDoubt(Exception):
-    """The cluster cannot tell whether a row was stored."""
+    """Raised if the cluster cannot determine whether a row was stored."""
 
 
 @dataclass

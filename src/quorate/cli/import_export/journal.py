@@ -182,7 +182,7 @@ class RedisTls(NamedTuple):
 
 
 def check_own_files(journal: Path, rejects: Path, sources: Iterable[Path]) -> None:
-    """Raises `CallerError` if the files that an import overwrites are each other, or a file that it reads."""
+    """Raise `CallerError` if the import would write two outputs to the same file, or overwrite one of its inputs."""
     if is_same_file(journal, rejects):
         raise CallerError("--journal and --rejects name the same file. Give each its own")
     for source in sources:

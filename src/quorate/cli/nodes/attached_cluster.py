@@ -1,4 +1,4 @@
-"""The process behind `quorate.local()`: a supervisor that takes its orders from the program that started it.
+"""The process behind `quorate.local()`: a supervisor that is controlled by the program that started it.
 
 Its stdin is a socket. It answers each `Order` with a `Reply`, once the nodes have reached the new state. When the
 socket or the program ends, it stops the nodes and removes their temporary data.
@@ -37,7 +37,7 @@ from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.directory.data_directory import close_to_others, erase_node, keep_private
 
 BASE_PORTS: Final = range(31_100, 32_500)
-"""Below the ports that kernels give to outgoing connections, which could take those of a killed node."""
+"""Below the range of ephemeral ports, because an outgoing connection could otherwise take the port of a killed node."""
 _PARENT_CHECK_S: Final = 0.5
 _POLL_S: Final = 0.02
 _CHANGE_WAIT_S: Final = 20
@@ -95,7 +95,7 @@ class AttachedCluster(Supervisor):
     async def _carry_out(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
         if order.do in ("kill", "restart", "partition"):
-            # A bucket's new r and w may still be on their way, and a fault would freeze the old ones.
+            # A bucket's new r and w may not have reached all nodes yet, and a fault would leave the old ones in force.
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._poll(self._has_no_change_pending), _CHANGE_WAIT_S)
         match order.do:
@@ -190,7 +190,7 @@ class AttachedCluster(Supervisor):
         await self._poll(self._has_caught_up)
 
     async def _poll(self, condition: Callable[[], Awaitable[bool]]) -> None:
-        """Wait for `condition`, which asks the nodes, unless the cluster has a fault."""
+        """Poll the nodes until `condition` holds. Does not wait if the cluster has a fault."""
         while not self._cut_off and len(self._running()) == len(self._members):
             try:
                 if await condition():
@@ -264,7 +264,7 @@ def _create(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> LocalClu
 
 
 def _open(order: Order, held: ExitStack) -> LocalCluster:
-    """Create the cluster that `order` describes, or resume the one in its folder. `held` releases it."""
+    """Create the cluster that `order` describes, or resume the one in its folder. Closing `held` releases it."""
     path = Path(order.data or tempfile.mkdtemp(prefix="quorate-local-"))
     if not order.data:
         held.callback(shutil.rmtree, path, ignore_errors=True)

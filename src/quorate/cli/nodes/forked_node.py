@@ -30,7 +30,7 @@ _NODE_MODULES: Final = (
 )
 """The modules that a node imports while it starts."""
 _DESCRIPTORS_MAX: Final = 4_096
-"""More descriptors than the supervisor of the largest local cluster has."""
+"""An upper bound on the file descriptors of the supervisor, even for the largest local cluster."""
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -38,7 +38,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 def prepare_forks() -> None:
     """Import what each node would otherwise import for itself."""
     if start_method() == "fork":
-        gc.disable()  # Imports leave little garbage, and looking for it is slow.
+        gc.disable()  # Pause garbage collection: imports leave little garbage, and searching for it is slow.
         for name in _NODE_MODULES:
             import_module(name)
         gc.freeze()
@@ -87,7 +87,7 @@ class ForkedNode:
 
 
 def _run(arguments: list[str], standard_streams: Sequence[socket.socket]) -> None:
-    """Run in the child: give up the parent's signal handlers and descriptors, and become the node."""
+    """Run in the child: drop the parent's signal handlers and descriptors, and start the node."""
     # Inherited objects must never be collected: they would close descriptors whose numbers the node has reused.
     gc.freeze()
     signal.set_wakeup_fd(-1)
@@ -97,5 +97,5 @@ def _run(arguments: list[str], standard_streams: Sequence[socket.socket]) -> Non
         os.dup2(stream.fileno(), descriptor)
         stream.close()
     os.closerange(len(standard_streams), _DESCRIPTORS_MAX)
-    sys.stdin = os.fdopen(0)  # multiprocessing has replaced it with the null device.
+    sys.stdin = os.fdopen(0)  # multiprocessing has replaced stdin with the null device.
     import_module("quorate.cli.main").main(arguments)

@@ -55,7 +55,7 @@ class NoBackup(QuorateError):
 
 @contextmanager
 def _unavailable_as_error() -> Iterator[None]:
-    """Exit with 1 instead of 5 if a service is unreachable, because schedules take 5 for a good backup."""
+    """Exit with 1 instead of 5 if a service is unreachable, because scheduled jobs treat 5 as a good backup."""
     try:
         yield
     except Unavailable as error:
@@ -228,7 +228,7 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
 
 def _record(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
     """Have `member` store the time of this good backup. Monitoring uses the latest time that any member has."""
-    with suppress(QuorateError):  # It is down, or runs 0.10.
+    with suppress(QuorateError):  # The node is down, or runs 0.10.
         cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
 
 
@@ -335,7 +335,7 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
 def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True) -> Iterator[Backup]:
     """Yield the backup `backup_id`, or the latest, after verifying it. One in S3 is downloaded for that long.
 
-    Without `needs_all`, spare parts are left out if there is no room for them.
+    Without `needs_all`, redundant parts are left out if there is no room for them.
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)

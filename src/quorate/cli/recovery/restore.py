@@ -284,7 +284,7 @@ class _Restore:
         return loader
 
     def _load(self, staged: int = 0) -> _Loader:
-        """Send the records. If that stops halfway, say how to continue."""
+        """Send the records. If that stops halfway, print how to continue."""
         with closing(BackupReader(self.backup, self.source)) as reader:
             loader = _Loader(reader, self, staged)
             try:
@@ -337,7 +337,7 @@ class _Loader:
         }
 
     def check_sizes(self, consequence: str) -> None:
-        """Raises `CallerError` if records were too large, unless the operator accepts missing writes."""
+        """Raise `CallerError` if records were too large, unless the operator accepts missing writes."""
         if self.too_large and not self._job.incomplete:
             raise CallerError(
                 f"{self.too_large} records are too large to be restored, {consequence}. Choose another backup, or add "

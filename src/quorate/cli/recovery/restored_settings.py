@@ -13,7 +13,9 @@ from quorate.metadata.contents import ClusterMetadata
 
 
 def restore_settings(metadata: ClusterMetadata, link: Link, applies: bool) -> None:
-    """If `applies`, set what the backup has set and this cluster has not. Name every setting that is left out."""
+    """If `applies`, copy the settings that the backup has and this cluster lacks. Report every setting that is left
+    out.
+    """
     for name, value, default in (
         ("as_redis", "yes" if metadata.redis.as_redis else "no", "no"),
         ("notify-keyspace-events", metadata.redis.shown_events, ""),

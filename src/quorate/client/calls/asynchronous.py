@@ -374,7 +374,7 @@ class AsyncCalls:
         return [] if ring is None else [member.client_address for member in ring.members]
 
     async def close(self) -> None:
-        """Close everything. Calls that are under way end as if their connections were lost."""
+        """Close all connections. Calls in progress fail as if their connections were lost."""
         ending = self._session_here().close()
         for loop, session in list(self._sessions.items()):
             session.closed = True

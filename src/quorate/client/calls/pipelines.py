@@ -51,7 +51,7 @@ def run_round(calls: Sequence[Call], new_handshake: Callable[[], Handshake]) -> 
     by_node = _due_by_node(calls)
     with ExitStack() as cleanup:
         sent: list[tuple[SocketNode, Connection, float, float]] = []
-        # Threads take connections in the same order, so none holds one that another is waiting for in turn.
+        # Threads take connections in the same order, which prevents deadlocks.
         for node in sorted(by_node, key=lambda node: node.address):
             there = by_node[node]
             first, limit_ms = there[0], min(call.limit_ms for call in there)
@@ -97,7 +97,7 @@ def _collect(node: SocketNode, connection: Connection, calls: list[Call], sent_m
     replies = connection.receive_all(len(calls), sent_ms, limit_ms)
     spent_ms = 0.0
     if not isinstance(replies[-1], AttemptFailure) and any(map(calls[0].command.accepts, replies)):
-        # The node was serving the batch, so commands that it had no time for keep their own time.
+        # The node was busy with this batch, so commands that it did not reach are not charged for that time.
         node.heard_ms = now_ms()
         spent_ms = node.heard_ms - sent_ms
     for call, reply in zip(calls, replies, strict=True):

@@ -220,7 +220,7 @@ class SyncCalls:
         session.wake_housekeeping()
 
     async def close(self) -> None:
-        """Close everything. Calls that are under way on other threads end in their own time."""
+        """Close all connections. Calls in progress on other threads run until they finish or time out."""
         self._own_session().close()
 
     def apart(self) -> SyncCalls:

@@ -81,7 +81,7 @@ def _mark_failed(span: trace.Span, error: Exception) -> None:
 
 
 def _argument(command: Command, number: int) -> bytes:
-    """Return a part of an encoded command. Its name has the number 0."""
+    """Return one argument of an encoded command. Argument 0 is the command's name."""
     head = command.head
     start = end = head.index(b"\r\n")
     for _ in range(number + 1):

@@ -27,7 +27,7 @@ def addresses_of(host: str | bytes, port: int, flags: int = 0) -> list[Address]:
 def numeric(host: str, port: int) -> list[Address]:
     """Return the address of `host` without a lookup if it is an IP address, or an empty list if it is a name."""
     try:
-        # As text, the host would make Python import its codec for international names.
+        # Pass the host as bytes. As text, it would make Python import its codec for international names.
         return addresses_of(host.encode("ascii"), port, socket.AI_NUMERICHOST)
     except (OSError, UnicodeError):
         return []

@@ -73,7 +73,7 @@ class Connection:
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
         self.reusable = True
-        """False while a batch lacks replies, and after its failure."""
+        """False while replies to a batch are outstanding, and after a batch has failed."""
         self._failure: AttemptFailure | None = None
         self._reader = hiredis.Reader()
         self._poll = _new_poll()
@@ -125,7 +125,7 @@ class Connection:
         if self._failure is not None:
             return [self._failure] * count
         replies: list[Reply] = []
-        # The client may have spent the time on another node, while these replies have arrived.
+        # The replies may have arrived while the client was waiting for another node.
         deadline_ms = max(sent_ms + timeout_ms, now_ms() + _READ_MS_MIN)
         try:
             while len(replies) < count:

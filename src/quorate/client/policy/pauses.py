@@ -19,7 +19,9 @@ from quorate.base.limits import (
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
 """After a conflict, an update starts again only within this share of its time limit, so that its write can finish."""
 CONTENTION_TIMEOUT_MS: Final = 60_000
-"""How long an update or a transaction without a time limit of its own goes on while other clients change its keys."""
+"""How long an update or a transaction without a time limit of its own keeps retrying while other clients change its
+keys.
+"""
 CONTENDED_REQUEST_MS: Final = 10_000
 """The time limit of each request of such a call. Retrying a request that waits for a busy key would only add load."""
 CONTENDED_PAUSE_MAX_MS: Final = 1_000

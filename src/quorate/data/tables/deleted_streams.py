@@ -29,7 +29,7 @@ from quorate.interface.store import KeysRequest
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 BUCKET: Final = BUCKET_PREFIX
-"""No table has this bucket, and a right to a prefix of its name includes every table."""
+"""The bucket of the copies. No table has this name, and a right to a prefix of it includes every table."""
 _PREFIX: Final = b"{deleted}"
 _TTL_MS: Final = limits.STREAM_RETENTION_MS
 _PAGES_PER_STEP: Final = 16

@@ -163,7 +163,7 @@ class _SortedSource:
                     first.append((place, reads.weight(item_size(item), item_size(entry)), item))
             first.sort(reverse=self._reverse)
             if _cut(first, count):
-                # Nothing after the last item that is kept can be among the first.
+                # No item after the last one that is kept can belong to this page.
                 last = first[-1][0][len(places.prefix) :]
                 places = places._replace(start=last) if self._reverse else places._replace(stop=last)
         return [item for _, _, item in first]

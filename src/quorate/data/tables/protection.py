@@ -16,7 +16,7 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 
 
 async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
-    """Raises `CallerError` if one of these buckets holds a table with deletion protection."""
+    """Raise `CallerError` if one of these buckets holds a table with deletion protection."""
     candidates = [bucket for bucket in buckets if bucket.startswith(BUCKET_PREFIX)]
     tables = await for_each(session, candidates, lambda bucket: _table_in(session, bucket))
     for bucket, table in zip(candidates, tables, strict=True):

@@ -97,7 +97,7 @@ def _listed_ranges(
         return None
     ranges = set()
     for value in values:
-        with suppress(TableError):  # A value that is no valid key matches no item.
+        with suppress(TableError):  # A value that is not a valid key matches no item.
             ranges.add(range_of(table, index, equalities | {name: KeyCondition("=", [value])}))
     return sorted(ranges)
 

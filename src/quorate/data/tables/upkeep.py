@@ -33,7 +33,7 @@ from quorate.data.tables.values import Item, item_size
 from quorate.interface.store import Store
 
 _REST_FACTOR: Final = 9
-"""A step is followed by a rest of this many times its length. Passes that are under way together rest longer."""
+"""A step is followed by a rest of this many times its length. Concurrent passes rest longer."""
 _SHARED_REST_MS_MAX: Final = 500
 """The longest rest after the last step of a pass, which delays all other tables."""
 _INTERVAL_MS: Final = 5_000
@@ -46,7 +46,7 @@ _COPY_MS: Final = 200
 
 
 class _TablePass(NamedTuple):
-    """A pass over the items of a table that is under way."""
+    """A pass over the items of a table that is in progress."""
 
     table: Table
     source: reads.Listing | indexes.ListedItems
@@ -66,7 +66,9 @@ class Upkeep:
         """The monotonic time of the next step, for each bucket that this node works on."""
         self._passes: dict[bytes, _TablePass] = {}
         self._failures: dict[bytes, str] = {}
-        """Why the last step failed, by bucket. Replicas that are down are the usual cause, so this is no error."""
+        """Why the last step failed, by bucket. Replicas that are down are the usual cause, so this is not logged as
+        an error.
+        """
 
     def progress(self) -> str:
         if self._failures:
@@ -157,7 +159,8 @@ class Upkeep:
             if items is None:
                 return False, busy_ms
             if items:
-                current = await self._catalog.find(session, table.name)  # Its TTL may have been disabled since.
+                # The table's TTL may have been disabled in the meantime.
+                current = await self._catalog.find(session, table.name)
                 if current is None or current.id != table.id or current.deleting:
                     return False, busy_ms
                 if current.ttl_attribute:

@@ -231,7 +231,8 @@ class _Transaction:
                 record = streams.record_of(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
                 records.setdefault(head, []).append(record)
         if len(records) > 1:
-            with inside.workspace.savepoint():  # A closed shard raises after the others have got their records.
+            # A closed shard raises only after the other shards have received their records.
+            with inside.workspace.savepoint():
                 for head, appended in records.items():
                     await streams.append(inside, head, appended)
         elif records:
@@ -263,7 +264,8 @@ class _Transaction:
             except TableError as error:
                 results.append(Written(old, old))
                 errors.append(error)
-            if len(self._writes) > _ITEMS_THAT_FIT and results[-1].new is not None:  # DynamoDB counts no deleted item.
+            # DynamoDB does not count a deleted item towards the size.
+            if len(self._writes) > _ITEMS_THAT_FIT and results[-1].new is not None:
                 size += max(map(item_size, results[-1]))
                 if size > limits.TRANSACTION_BYTES_MAX:
                     raise invalid(TRANSACTION_TOO_LARGE)

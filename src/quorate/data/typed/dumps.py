@@ -70,7 +70,7 @@ async def restore(session: Session, key: Key, content_type: str, value: bytes, e
     if is_typed(content_type):
         request = await slices.stepped(session, as_typed_put(request, now_ms, is_register or not session.store.serves))
         if len(request.changes) == 1:
-            raise CallerError(_INVALID)  # No key is dumped as an empty collection.
+            raise CallerError(_INVALID)  # An empty collection cannot come from DUMP.
     else:
         session.database.check_value(value)
     if overwrite or is_register:

@@ -57,7 +57,7 @@ async def delete(session: Session, keys: Sequence[Key]) -> int:
         distinct: dict[Key, None] = {}
         await slices.convert_slices(session, list(keys), lambda part: distinct.update(dict.fromkeys(part)))
         keys = list(distinct)
-        if len(keys) > ISOLATED_KEYS_MAX:  # They are too many for a transaction, or to prepare in one step.
+        if len(keys) > ISOLATED_KEYS_MAX:  # There are too many keys for a transaction, or to prepare in one step.
             require_writable(session.store, keys)
             return sum(
                 await for_each(session, keys, lambda key: delete_patiently(session, PutRequest(*key, changes=DELETE)))

@@ -31,7 +31,7 @@ _BITS: Final = 26
 _BASE_32: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _MEASURED_PER_STEP: Final = 512
 _SPLIT_ABOVE: Final = 32
-"""A search with a limit splits a square that has more members than this, and than its limit."""
+"""A search with a limit splits a square if it has more members than both this number and the limit."""
 _SQUARES_PER_STEP: Final = 16
 IN_PLACE_NEEDS: Final = "storing a search in its own source needs"
 
@@ -49,7 +49,7 @@ class Search(NamedTuple):
     width: float
     """The diameter, for a circle."""
     height: float | None = None
-    """None for a circle."""
+    """The height of a box. None for a circle."""
     descending: bool = False
     limit: int | None = None
     stops_early: bool = False
@@ -203,7 +203,8 @@ def _distance_bounds(center: Point, low: int, high: int) -> tuple[float, float]:
     """Return a lower and an upper bound for the distance from `center` to any point of a square."""
     (west, south), (east, north) = point_of(low), point_of(high - 1)
     middle = Point((west + east) / 2, (south + north) / 2)
-    # No point is farther from the middle than the way along its parallel and then a meridian. 1 m covers rounding.
+    # No point is farther from the middle than the path along its parallel and then a meridian. 1 m covers rounding
+    # errors.
     radius = 1 + _EARTH_RADIUS_M * radians((east - west) * cos(radians(middle.latitude)) + north - south) / 2
     away = distance(center, middle)
     return away - radius, away + radius

@@ -158,7 +158,7 @@ def _resolve_pattern(session: Session, pattern: bytes, member: bytes, how: Sort)
     try:
         key = how.key_of(before + member + (suffix if field else after))
     except CallerError:
-        return None  # No key has so long a name.
+        return None  # The name is too long to be a key.
     require(session.account, Need.READ, key[0])
     return key, field
 

@@ -114,7 +114,7 @@ def answers(
 async def answers_with_own(
     peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float, answerer: Answerer
 ) -> Answers:
-    """Like `answers`, and this node answers too while it waits."""
+    """Like `answers`, but include this node's own answer, which is computed during the wait."""
     waits: list[Wait[Any]] = [Wait(partial(run, answerer(question(0)))), answers(peers, members, question, timeout_ms)]
     own, others = await together(waits)
     return {peers.own_number: own, **others}

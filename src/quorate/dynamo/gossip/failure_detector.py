@@ -253,7 +253,7 @@ class FailureDetector:
     def update_silent_peers(self, quiet_ms: Mapping[int, float], now_ms: float) -> list[int]:
         """Update `silent`, and return the peers that have newly fallen silent.
 
-        `quiet_ms` says how long each peer has owed an answer without sending anything. Former members are ignored.
+        `quiet_ms` is how long each peer has been silent while a request was outstanding. Former members are ignored.
         """
         judged_ms = {
             peer: self._beyond_distance(peer, quiet) for peer, quiet in quiet_ms.items() if peer in self._peers

@@ -1,4 +1,4 @@
-"""The gossip protocol, by which every member learns the state of all others and hears of newer rings (§4.8.1).
+"""The gossip protocol, by which every member learns the state of all others and of newer rings (§4.8.1).
 
 Each member writes one *state* about itself, and relays those of the others. Once a second, it starts an exchange with a
 random member:

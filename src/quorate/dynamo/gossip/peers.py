@@ -124,7 +124,8 @@ class Peers:
         return Failure(kind, message, self.names(sorted(missing)))
 
     def shortage(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
-        """Return the failure of a request that can do without only `spare` replicas, and lacks the `missing` ones.
+        """Return the failure of a request that tolerates only `spare` unreachable replicas, and lacks the `missing`
+        ones.
 
         Those in `lagging` are up, but still catching up. If they would be enough, the failure asks for a retry.
         """

@@ -49,7 +49,7 @@ class Batched:
         self.lacking -= 1
 
     def awaited(self) -> Sequence[int]:
-        """The peers that a request with a quorum has yet to hear from."""
+        """The peers whose replies are still outstanding for a request that already has its quorum."""
         return ()
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
@@ -140,7 +140,7 @@ class Batch(IdBlock):
         if status != _OK:
             self.separate_all()
         self.is_awaited = False
-        if not apart:  # Otherwise stay until `on_time`, because the individual replies may come later.
+        if not apart:  # Otherwise keep the batch open until `on_time`, because the individual replies may come later.
             self.parts.peers.requests.close(self.id)
         replies, has_confirmed = [], False
         for place, request in enumerate(self.requests):

@@ -123,7 +123,7 @@ class ForwardOperation:
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
-            self._finish(failure)  # However late the refusal is, nothing was done.
+            self._finish(failure)  # Even a late refusal proves that nothing was done.
         elif self.may_have_arrived and self.is_put:
             self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
         elif not self.is_put and failure.may_pass_within(self._remaining_ms()):

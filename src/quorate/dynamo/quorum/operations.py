@@ -39,7 +39,7 @@ class Operations:
         timeout_ms: int,
         outcomes: RequestOutcomes | None,
     ) -> GetOperation:
-        """`outcomes` has the measurements so far if the request began in a batch."""
+        """Create the operation for a get. `outcomes` has the measurements so far if the request began in a batch."""
         return GetOperation(self.parts, self.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
 
     def new_put(

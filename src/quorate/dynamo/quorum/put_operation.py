@@ -67,7 +67,7 @@ class PutOperation:
         self.bucket, self.placement, self.key = record.bucket, record.placement, record.key
         self.body, self.previous_digest, self.flags = record.body, record.previous_digest, record.flags
         self.hinted = plan.hinted.copy()
-        """Maps each fallback to the replica that it stands in for."""
+        """Maps each fallback to the replica that it replaces."""
         self.tally.joint = self._joint_tally() if record.placement.sides else None
         self.version = parts.view.version
         self.covered: list[int] = []
@@ -208,7 +208,7 @@ class PutOperation:
             self._on_lost(member)
 
     def _replica_of(self, member: int) -> int:
-        """The replica that `member` stands in for, or `member` itself."""
+        """The replica that the fallback `member` replaces, or `member` itself."""
         return self.hinted.get(member, member) if self.hinted else member
 
     def _count_copy(self, member: int, replica: int) -> int:

@@ -32,7 +32,7 @@ class PutPlan:
         """The replica that the coordinator's copy counts for: itself, or one that it stands in for. 0 if none."""
         self.direct = direct
         self.hinted = hinted
-        """Maps each fallback to the replica that it stands in for."""
+        """Maps each fallback to the replica that it replaces."""
         self.targets = (*direct, *hinted)
         self.replicas_without_fallback = replicas_without_fallback
         self.unusable = unusable
@@ -98,7 +98,8 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
 
 
 def next_fallback(peers: Peers, placement: Placement, replica: int, chosen: list[int], asked: list[int]) -> int:
-    """The next usable fallback for `replica`, or 0. It is none of the put's `chosen` fallbacks, and was not `asked`.
+    """Return the next usable fallback for `replica`, or 0. It skips the put's `chosen` fallbacks, and those already
+    `asked`.
 
     If the replicas are on different hosts, it shares no host with another copy, so that W copies are on W hosts.
     """

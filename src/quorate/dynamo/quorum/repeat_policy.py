@@ -54,7 +54,7 @@ class RepeatPolicy:
         return USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
-        """True if a late target may be passed over. That uses the retry budget, which limits the extra load."""
+        """True if a late target may be skipped. That uses the retry budget, which limits the extra load."""
         return load.retries.take()
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:

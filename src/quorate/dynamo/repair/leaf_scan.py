@@ -35,7 +35,7 @@ Visitor = Callable[[bytes, int, bytes], bool]
 
 
 class LeafScan:
-    """Scans some leaves of a partition's tree. `n` says which tree: usually that of the buckets with n replicas."""
+    """Scans some leaves of a partition's tree. `n` selects the tree: usually that of the buckets with n replicas."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
         """`is_transfer` marks a scan for a bootstrap. It has its own rate limit, and reads all leaves if none are
@@ -62,7 +62,7 @@ class LeafScan:
         return await self._look_up(sorted(key for key in keys if start <= key < end), see) or upto
 
     async def _scan(self, cursor: Cursor, see: Visitor) -> bytes:
-        """Returns the key at which the scan has ended early, or b""."""
+        """Scan a range of keys. Returns the key at which the scan ended early, or b""."""
         count, deadline_ms = 0, self._ports.clock.monotonic_ms() + _SCAN_MS_MAX
         while True:
             if self._is_transfer:
@@ -95,7 +95,7 @@ class LeafScan:
         return b""
 
     def _visit(self, rows: list[tuple[bytes, bytes]], see: Visitor) -> bytes:
-        """Pass the records of the leaves to `see`. Returns the key after which it wants no more, or b""."""
+        """Pass the records of the leaves to `see`. Returns the key at which `see` stopped the scan, or b""."""
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
         prefix, is_compared = b"", False
         for key, stored in rows:
@@ -105,7 +105,8 @@ class LeafScan:
                 try:
                     digest, _, body = unpack(key, stored)
                 except DamagedRecord:
-                    if self._storage.commits.get(key) == stored:  # The row is from a snapshot.
+                    # The scan reads a snapshot, so check that the row is still current.
+                    if self._storage.commits.get(key) == stored:
                         self._storage.records.on_damaged(key)
                 else:
                     if not see(key, digest, body):

@@ -137,18 +137,18 @@ class ChosenKeys(PeerRequest, frozen=True, tag=236):
 
 
 class RecentKeysReply(PeerReply, frozen=True, tag=238):
-    """Has the peer's digests of both nodes' recent keys, and the sum of its other records in each leaf."""
+    """The reply with the peer's digests of both nodes' recent keys, and the sum of its other records in each leaf."""
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
     remainders: Annotated[list[Hash], Meta(max_length=EXCHANGE_LEAVES_MAX)]
-    """Empty if the peer's tree is being rebuilt."""
+    """For each leaf, the sum of the other records. Empty if the peer's tree is being rebuilt."""
 
     def check(self, checks: Checks) -> None:
         checks.keys([key for key, _ in self.entries])
 
 
 class RecentKeys(PeerRequest, frozen=True, tag=237):
-    """Lists up to `depth` keys that the sender has changed last in each of `leaves` (`recent_changes`)."""
+    """Lists up to `depth` of the sender's most recently changed keys in each of `leaves` (`recent_changes`)."""
 
     n: Count
     partition: Partition

@@ -1,7 +1,7 @@
 """Finds the keys that make two replicas' leaves differ, without a scan of their partition.
 
-The likely ones are those that either replica has changed last (`dynamo.store.journal`). Both read these records, and
-take their digests out of the leaf. If the *remainders* are equal, no other key differs. So a journal that is short,
+The likeliest are the keys that either replica changed most recently (`dynamo.store.journal`). Both read these records,
+and take their digests out of the leaf. If the *remainders* are equal, no other key differs. So a journal that is short,
 stale or damaged can cost a scan, but cannot hide a difference.
 """
 
@@ -31,7 +31,7 @@ class RecentChanges:
         self._n, self._partition, self._leaves = n, partition, leaves
 
     async def latest_keys(self, depth: int) -> list[bytes]:
-        """Up to `depth` keys of each leaf that this node has changed last."""
+        """Return up to `depth` of this node's most recently changed keys in each leaf."""
         journal = self._trees.journal
         found: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
         rows = journal.segment_rows(self._partition, depth)

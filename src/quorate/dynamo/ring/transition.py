@@ -1,4 +1,4 @@
-"""What a ring stores about a membership change that is under way.
+"""The state that a ring stores about a membership change in progress.
 
 A change follows a *plan* with two *sides*: the owners before it, and the owners after it. The ring passes through these
 stages, one version each, so that nodes one version apart still have overlapping quorums:
@@ -45,12 +45,14 @@ class Side(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Transition(msgspec.Struct, frozen=True):
-    """The plan that is under way, and its current stage."""
+    """The plan in progress, and its current stage."""
 
     plan: Text
     stage: Stage
     began: Count
-    """The ring version at which READ_OLD began. Replicas quote it to say for which plan they have bootstrapped."""
+    """The ring version at which READ_OLD began. Replicas use it to identify the plan for which they have
+    bootstrapped.
+    """
     since: Count
     """The first ring version of the current stage."""
     before: Side
@@ -79,12 +81,12 @@ class Transition(msgspec.Struct, frozen=True):
 
 
 def side_of(ring: Ring) -> Side:
-    """Return the members and owners of a ring that has no plan under way."""
+    """Return the members and owners of a ring that has no plan in progress."""
     return Side(ring.members, ring.owners, ring.further)
 
 
 class StagedRing(Ring, frozen=True):
-    """A ring together with the plan that is under way and the list of former members."""
+    """A ring together with the plan in progress and the list of former members."""
 
     transition: Transition | None = None
     departed: Annotated[list[Departed], msgspec.Meta(max_length=NUMBER_MAX)] = []

@@ -106,7 +106,9 @@ class Bootstrap:
             self.suspect_all()
 
     def suspect_all(self) -> None:
-        """Compare all partitions anew, as suspect ones unless they lack more. Raises `StorageError`."""
+        """Compare all partitions again. Those that are not already bootstrapping become suspect. Raises
+        `StorageError`.
+        """
         if not self._view.other_numbers:
             return
         self._ports.engine.write([(Space.META, SUSPECT_KEY, ALL)])

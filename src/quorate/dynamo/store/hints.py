@@ -27,7 +27,7 @@ from quorate.storage.documents import load_whole, sealed
 log = logging.getLogger(__name__)
 
 _SCANNED_BYTES_MAX: Final = MIB
-"""A start counts up to this many bytes of hints. With more, their totals are stored."""
+"""At startup, hints are counted by a scan if they total at most this many bytes. Larger totals are stored instead."""
 _TOTALS_KEY: Final = PREFIX + b"hints"
 """The totals share the journal's prefix, so that a rollback discards them too."""
 

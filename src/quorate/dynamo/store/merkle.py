@@ -64,7 +64,7 @@ class Forest:
         self._leaves: list[Any] = [0] * (partitions * leaf_count)
         self._zero_leaves = [0] * leaf_count
         self.roots: list[Any] = [0] * partitions
-        """Sums are typed `Any`, which spares compiled code from converting each 64-bit integer."""
+        """Sums are typed `Any`, so that compiled code need not convert each 64-bit integer."""
         self._shift = leaf_count.bit_length() - 1
         self._mask = leaf_count - 1
 

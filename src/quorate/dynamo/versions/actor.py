@@ -36,7 +36,7 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""A store never jumps beyond this epoch, whatever its clock or a peer says. That leaves room to keep counting up."""
+"""A store never jumps beyond this epoch, whatever its clock or a peer reports. That leaves room to keep counting up."""
 
 BIRTH_RANDOM_BITS: Final = 7
 _BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS

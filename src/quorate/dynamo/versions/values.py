@@ -15,7 +15,7 @@ class Values:
     """Decodes and merges records. `key` is always a storage key, and `body` an encoded record."""
 
     def decode(self, key: bytes, body: bytes) -> Record:
-        """Raises `msgspec.DecodeError` if `body` is not a record."""
+        """Decode a record. Raises `msgspec.DecodeError` if `body` is invalid."""
         return decode_record(body)
 
     def merged(self, key: bytes, left: Record, right: Record) -> Record:

@@ -76,7 +76,7 @@ def _uncovered_in_region(
 
 
 def _copies_among(members: list[int], near: list[int], quorum: Quorum, metadata: ClusterMetadata) -> int:
-    """The most copies of one write that `members` can hold. `near` lists all members of their region."""
+    """Return the most copies of one write that `members` can hold. `near` lists all members of their region."""
     hosts = {member.number: member.host for member in metadata.ring.members}
     has_enough_hosts = len({hosts[number] for number in near}) >= quorum.before.n
     # Earlier releases choose fallbacks on any host, and a host that is still joining has no old replicas.

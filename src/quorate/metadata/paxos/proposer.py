@@ -71,7 +71,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class Proposer:
-    """One attempt to decide a ring. `outcome` is None while it is under way."""
+    """One attempt to decide a ring. `outcome` is None while it is in progress."""
 
     def __init__(self, base: RingValue, ballot: Ballot, value: RingValue, own: Accepted | None) -> None:
         """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""

@@ -1,4 +1,4 @@
-"""Which replica of a group should lead it."""
+"""Chooses which replica of a group should lead it."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def check_steady(ring: StagedRing) -> None:
 
 
 def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
-    """Return the first ring of a plan, in the stage READ_OLD. Raises `CallerError` if another plan is under way."""
+    """Return the first ring of a plan, in the stage READ_OLD. Raises `CallerError` if another plan is in progress."""
     check_steady(ring)
     version = ring.version + 1
     before = side_of(ring)

@@ -237,7 +237,9 @@ def _confirmations(
     quorums: Sequence[Quorum],
     lacking: Callable[[Sequence[int], list[Quorum]], tuple[list[int], int]],
 ) -> Waiting | None:
-    """Sum up `lacking`, which says which of a partition's old replicas have not confirmed, and how many more must."""
+    """Combine the results of `lacking`, which returns a partition's old replicas that have not confirmed, and how
+    many more must.
+    """
     waited_for: set[int] = set()
     partitions = worst = 0
     for pair, count, concerned in _affected_replica_sets(placements, quorums):

@@ -170,7 +170,9 @@ def _plan_running_error(plan: str, more: str = "") -> CallerError:
 
 
 def _begin_bucket_plan(present: ClusterMetadata, buckets: BucketTable, former: BucketTable) -> ClusterMetadata:
-    """Return the first stage of a plan that changes only buckets. Raises `CallerError` if another plan is under way."""
+    """Return the first stage of a plan that changes only buckets. Raises `CallerError` if another plan is in
+    progress.
+    """
     ring = present.ring
     if ring.transition is not None:
         raise _plan_running_error(

@@ -21,7 +21,9 @@ def hides_expired_fields(found: GetResult) -> bool:
 
 
 async def drop_expired_fields(node: NodeContext, key: bytes) -> None:
-    """Remove them from the hash under a storage key. A failure is harmless, because reads hide these fields."""
+    """Remove the expired fields of the hash under a storage key. A failure is harmless, because reads hide these
+    fields.
+    """
     _, bucket, name = split_storage_key(key)
     request = PutRequest(bucket_name(bucket), name, changes=(Change(DROP_EXPIRED, HASH),))
     while node.view.bucket(bucket).serialised and node.view.bucket_epochs.is_live(bucket):

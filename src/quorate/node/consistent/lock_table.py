@@ -140,7 +140,7 @@ class LockTable:
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
             return True
-        # A firm lock outlasts its intent, which a write could otherwise abort.
+        # A firm lock stays after its intent is written, because a write could otherwise abort the intent.
         if lock is not None and is_own and not (lock.is_firm and step.action in (PREPARE, GUARD)):
             left.extendleft(reversed(self._unlock(key)))
         if step.action == RELEASE or not (is_own or lock is None):

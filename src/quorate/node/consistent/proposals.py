@@ -82,7 +82,7 @@ def apply_once(
     if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
         return Failure("unknown", FORGOTTEN)
     if request.operation in listed and recent.has_proposed(key, request):
-        request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not say so.
+        request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not mark it as one.
     elif recent.cannot_compare(key, value.record, listed, request):
         return Failure("unknown", FORGOTTEN)
     result = applied(value, request)

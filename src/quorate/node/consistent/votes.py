@@ -65,7 +65,9 @@ class RegisterVotes:
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._is_renewing = False
-        """One proposal at a time: failing ones are slow, and a queue of them would hold up the operator's changes."""
+        """True while a proposal is running. Failing proposals are slow, and a queue of them would delay the
+        operator's changes.
+        """
         self._task = node.ports.tasks.add("group-vote-recovery", self._check)
         node.ports.tasks.add("migration", self._finish_migration, 0)
         self._may_be_new = False
@@ -107,8 +109,9 @@ class RegisterVotes:
             self._begin_recovery()
 
     def _has_only_rebooted(self) -> bool:
-        """False also if the reboot has interrupted the recovery from a worse loss, or if leaders of 0.11, which apply
-        unsynced entries, may have been running."""
+        """True if the node has only rebooted. False if the reboot interrupted the recovery from a worse loss, or if
+        leaders of 0.11, which apply unsynced entries, may have been running.
+        """
         was_intact = self._is_intact or (self._forgotten is None and not self._tails.forgot)
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
 
@@ -122,8 +125,9 @@ class RegisterVotes:
         self._forget_all()
 
     def on_peer_state(self, peer: int, state: StoreState) -> None:
-        """A founder that meets a peer with data has lost a disk, or came late. It may have forgotten a group's
-        entries."""
+        """Handle a peer's state. A founding node that finds a peer with data has lost a disk or started late, so it
+        may have forgotten a group's entries.
+        """
         is_first, view = peer not in self._seen_members, self._view
         self._seen_members.add(peer)
         if is_first and not state.empty and view.has_registers:

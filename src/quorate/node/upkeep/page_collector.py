@@ -47,7 +47,9 @@ _BUSY_BYTES_PER_ROW: Final = 128
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _WALK_RESTS: Final = 6
-"""The walk never ends while records change. So it rests this much longer than other scans after a wait for the disk."""
+"""The walk never ends while records change, so after waiting for the disk it rests this many times longer than other
+scans.
+"""
 _MARKED_AT_ONCE: Final = 16
 _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
@@ -161,7 +163,7 @@ class PageCollector(Component):
             return None
 
     async def _warm_roots(self, key: bytes) -> None:
-        """Wait until `_held_roots` needs no disk."""
+        """Wait until `_held_roots` can run without reading the disk."""
         await self._storage.cold_reads.records([key])
         await self._storage.cold_reads.rows(Space.HINTS, [hint_key(one, key) for one in self._storage.hints.by_replica])
 

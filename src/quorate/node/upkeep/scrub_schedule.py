@@ -1,4 +1,6 @@
-"""When a pass over the whole store is due, and how far it has come. Both survive a restart."""
+"""Stores when the next pass over the whole store is due, and the progress of the current one. Both survive a
+restart.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,9 @@ class Progress(msgspec.Struct):
 
 
 class ScrubSchedule:
-    """A pass is due immediately if the store comes from an older release or a backup, or was rebuilt after damage."""
+    """The schedule of the scrub. A pass is due immediately if the store comes from an older release or a backup, or
+    was rebuilt after damage.
+    """
 
     def __init__(self, node: NodeContext, name: bytes) -> None:
         self._ports, self._commits, self._name = node.ports, node.storage.commits, name
@@ -50,7 +54,9 @@ class ScrubSchedule:
         self.advance(b"")
 
     def _next_ms(self) -> int:
-        """The intervals vary, so that the replicas of a key rarely scrub at the same time."""
+        """Return the time of the next pass. The intervals vary, so that the replicas of a key rarely scrub at the
+        same time.
+        """
         share = 0.75 + 0.25 * self._ports.rng.random()
         return self._ports.clock.wall_ms() + int(share * self._ports.options.scrub_interval_ms)
 

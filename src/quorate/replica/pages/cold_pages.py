@@ -22,7 +22,7 @@ from quorate.values.pages.page_set import LEAF, PageSet, Rows, page_key
 from quorate.values.pages.tree import find_all
 
 _NAMES_MAX: Final = 256
-"""A write's pages are read beforehand for this many of its members. A larger write runs in steps."""
+"""The pages of at most this many members are prefetched for a write. A larger write runs in steps."""
 
 
 class ColdPages:
@@ -51,7 +51,7 @@ class ColdPages:
         self._cold.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)
 
     def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
-        """The cold rows that show whether these trees are stored."""
+        """Return the cold rows that must be read to check whether these trees are stored."""
         return self._cold.cold(
             [(Space.DATA, page_key(key, one)) for one in roots if not self._store.logs.has(key, one)]
         )

@@ -126,7 +126,9 @@ class PageStore:
         """For each storage key, the latest filtered copies of its collection (`values.pages.selections`)."""
 
     def of(self, key: bytes, may_wait: bool = False) -> PageSet:
-        """With `may_wait`, the caller must pass any `PagesMissing` to `ColdPages.warms` first."""
+        """Return the pages of a key. With `may_wait`, the caller must pass any `PagesMissing` to `ColdPages.warms`
+        first.
+        """
         pages = PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
         if may_wait and self._cold_reads.is_on:
             pages.is_cold = partial(self._is_cold, key)

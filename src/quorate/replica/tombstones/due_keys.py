@@ -29,7 +29,7 @@ def _timer(time_ms: int, key: bytes) -> bytes:
 
 
 class DueKeys:
-    """Changes join the commit queue's next batch. Methods that read raise `StorageError`."""
+    """The list of due keys. Changes join the commit queue's next batch. Methods that read raise `StorageError`."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine

@@ -35,7 +35,7 @@ _KIND_FIELD: Final = 5
 def is_permanent(body: bytes) -> bool:
     """True if the encoded record has one value, and no TTL, elements or open transaction.
 
-    False proves nothing: it is also the answer for rare encodings.
+    A result of False proves nothing, because it is also returned for rare encodings.
     """
     try:
         at: i64 = _skip(body, 1, 1)

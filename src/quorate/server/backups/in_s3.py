@@ -163,7 +163,8 @@ class S3PartWriter(Writer[ObjectStore]):
         except (CallerError, Unavailable) as error:
             log.warning("the files of an interrupted backup remain until --keep removes them: %s", error)
         for backup_id in reversed(own):
-            with contextlib.suppress(StartupError, FileNotFoundError):  # It is damaged, so try the part before it.
+            # This part is damaged, so try the one before it.
+            with contextlib.suppress(StartupError, FileNotFoundError):
                 files = archive.part(backup_id, folder_of(self.node)).files
                 return {one.name: one for one in files if sizes.get(_file_name(self.node, one)) == one.size_bytes}
         return {}

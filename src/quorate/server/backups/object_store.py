@@ -32,7 +32,7 @@ _UPLOAD_PIECES_MAX: Final = 10_000
 _UPLOADS_IN_FLIGHT: Final = 2
 _DELETES_IN_FLIGHT: Final = 16
 _RETRIES_MAX: Final = 8
-"""With pauses of up to 5 seconds, so that a backup outlasts a short restart of the server."""
+"""Retries have pauses of up to 5 seconds, so with this many a backup outlasts a short restart of the server."""
 _URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII)
 _CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 _ENDPOINT: Final = r"https?://(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::(\d{1,5}))?(?:/[\w./-]*)?"

@@ -48,7 +48,7 @@ log = logging.getLogger("quorate.server")
 
 
 class Conversion(NamedTuple):
-    """What the conversion of a directory needs to know."""
+    """The information that the conversion of a directory needs."""
 
     identity: Identity
     cluster: ClusterFile

@@ -112,7 +112,7 @@ def _words(error: OSError, port: int) -> str:
 
 
 async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
-    """Stop popping and hand over this node's leads, while other commands still run.
+    """Stop serving pops and hand over the leadership of this node's groups, while other commands still run.
 
     A worker may pop a job on one connection and record it on another, so all connections must outlast the last pop.
     """

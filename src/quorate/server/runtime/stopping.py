@@ -1,4 +1,5 @@
-"""What stops a node's process: SIGTERM, SIGINT, or the end of stdin if it is attached to its parent.
+"""Watches for the events that stop a node's process: SIGTERM, SIGINT, or the end of stdin if it is attached to its
+parent.
 
 SIGHUP stops the node if its terminal was closed. Otherwise it reloads the configuration.
 """

@@ -19,7 +19,7 @@ from quorate.values.elements.changes import ASSIGN, ASSIGN_EXPIRING, Change
 from quorate.values.elements.elements import HASH, amount_in, elements_of, score_of, value_of
 
 EXPIRY_MS_MAX: Final = (1 << 46) - 1
-"""As in Redis: the year 4199."""
+"""The latest possible expiry, which is in the year 4199, as in Redis."""
 SUMMARY: Final = Struct(">QQQ")
 """How many fields of a large hash have a TTL, and their first and last expiry."""
 _name: Final = attrgetter("name")

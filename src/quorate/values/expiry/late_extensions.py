@@ -86,7 +86,9 @@ def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[S
 
 
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
-    """Those of `strings` to keep beside a new value of `new_bytes`. Raises `CallerError` if too many must stay."""
+    """Return those of `strings` that fit beside a new value of `new_bytes`. Raises `CallerError` if too many must
+    stay.
+    """
     expired = [one for one in strings if _has_expired(one, now_ms)]
     # Start dropping expired strings at half the limit. The other half is a reserve for a coordinator that has just
     # restarted, and may drop none yet.

@@ -60,7 +60,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 FEED: Final = Index("change feed", is_feed=True)
 """The declaration of a change feed. Its name has a space, so no user's index can have it."""
 TTL_NAME: Final = "time to live"
-"""The name of the index on a DynamoDB table's TTL attribute, which no user's index can have either."""
+"""The name of the index on a DynamoDB table's TTL attribute. No user-defined index can have this name."""
 
 IndexTable = Annotated[
     dict[Bucket, Annotated[tuple[Index, ...], Meta(max_length=INDEXES_MAX)]], Meta(max_length=INDEXED_BUCKETS_MAX)

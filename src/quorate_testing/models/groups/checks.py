@@ -40,8 +40,8 @@ class _AnsweredRequest(NamedTuple):
 class Promises:
     """Requests are atomic, run at most once, and fit one order on each key that agrees with real time.
 
-    A reply stops binding later ones only if it was not synced, and either every replica that acknowledged it lost that
-    write, or one did and has stopped waiting for the others.
+    A reply constrains all later replies, with one exception: it was not synced, and either every replica that
+    acknowledged it lost that write, or one did and has stopped waiting for the others.
     """
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Promises:
         self._answered_requests = [one for one in self._answered_requests if self._binds(one.reply)]
 
     def on_reply(self, reply: Reply, newest_request: int) -> None:
-        """Raises `Violation`."""
+        """Check a message against the durable entries. Raises `Violation`."""
         _check_whole(reply.request, reply.values)
         binds = self._binds(reply)
         for earlier in self._answered_requests:
@@ -106,7 +106,7 @@ class Invariants:
         self._closed: set[Group] = set()
 
     def on_message(self, message: Message) -> None:
-        """Raises `Violation`."""
+        """Check a message against the durable entries. Raises `Violation`."""
         if isinstance(message, Closed):
             self._closed.add(message.group)
         if isinstance(message, Accept):
@@ -122,13 +122,17 @@ class Invariants:
                 self._latest[group] = tail
 
     def on_durable(self, group: Group, tail: Tail, last: int) -> None:
-        """Copy the entries up to `last`, which a leader has declared durable. It may drop them before it says so."""
+        """Copy the entries up to `last`, which a leader has declared durable. It may drop them before it announces
+        that.
+        """
         durable = self._durable[group]
         if tail.floor <= len(durable) < last:
             durable += tail.entries[len(durable) - tail.floor : last - tail.floor]
 
     def check_disks(self, ring: Ring, nodes: Sequence[Node], wiped: Node | None) -> None:
-        """Raises `Violation`. The node that was `wiped` last may lack records until it has synced them again."""
+        """Check all disks. Raises `Violation`. The node that was `wiped` last may lack records until it has synced
+        them again.
+        """
         for group in (*ring.former, *ring.groups):
             replicas = [nodes[number] for number in group.replicas]
             inherited = self._inherited_records(group)

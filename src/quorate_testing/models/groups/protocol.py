@@ -71,7 +71,7 @@ class Request(NamedTuple):
 
     origin: int
     number: int
-    """Ascends at each origin. In the model, an origin waits for one request at a time."""
+    """Increases with each request of an origin node. In the model, an origin has one request in flight at a time."""
     keys: tuple[int, ...]
     writes: bool
     synced: bool
@@ -113,11 +113,11 @@ class Replica(NamedTuple):
     promised: Term = Term()
     tail: Tail = Tail()
     applied: int = 0
-    """The last entry that this replica has applied or skipped."""
+    """The number of the last entry that this replica has applied or skipped."""
     compared: int = 0
     """The ring version under which it last finished a comparison with the other replicas."""
     has_gap: bool = False
-    """It has skipped entries since that comparison."""
+    """True if the replica has skipped entries since that comparison."""
 
 
 class Disk(NamedTuple):
@@ -149,7 +149,7 @@ class Promise(NamedTuple):
 class Accept(NamedTuple):
     group: Group
     tail: Tail
-    """A real message leaves out the entries that the follower already has from this term."""
+    """The whole tail. A real message omits the entries that the follower already has from this term."""
     serial: int
     """Counts the leader's accepts in this term."""
     durable: int
@@ -163,7 +163,7 @@ class Accepted(NamedTuple):
     synced: int
     """The end of the tail on the synced disk; -1 until the replica has synced a tail of this term."""
     applied: int
-    """`Replica.applied` on the synced disk; likewise -1."""
+    """`Replica.applied` as stored on the synced disk; -1 until the replica has synced a tail of this term."""
     write: int
 
 
@@ -186,7 +186,9 @@ class Network(Protocol):
 
 
 class Waiting(NamedTuple):
-    """A reply that needs a majority for the accept `serial`, and the entries up to `synced` on its disks."""
+    """A reply that waits until a majority has acknowledged the accept `serial`, and has synced the entries up to
+    `synced`.
+    """
 
     reply: Reply
     serial: int
@@ -195,7 +197,7 @@ class Waiting(NamedTuple):
 
 @dataclass
 class Leadership:
-    """A leader's memory of one term."""
+    """The state that a leader keeps in memory during one term."""
 
     term: Term
     promises: dict[int, Promise] = field(default_factory=dict)
@@ -254,7 +256,9 @@ class Node:
         del self.disks[:-1]
 
     def adopt(self, ring: Ring) -> None:
-        """Use a newer ring, durably. Terms end, and so do comparisons: the new ring may ask for fewer sources."""
+        """Adopt a newer ring durably. This ends all terms, and all comparisons, because the new ring may require
+        fewer sources.
+        """
         self.ring = ring
         self.leading.clear()
         self.comparing.clear()
@@ -270,7 +274,7 @@ class Node:
         self.lost, self.waits_for_all = self.lost if is_intact else ring.version, True
 
     def last_distrusted_version(self) -> int:
-        """The last ring version of which this node's tails and records do not count."""
+        """The last ring version for which this node's tails and records cannot be trusted."""
         return self.forgot if self.waits_for_all else self.lost
 
     def takes_part(self, version: int) -> bool:
@@ -317,7 +321,7 @@ class Node:
         return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
-        """True if the answers include a majority that has lost nothing (True), or else every replica."""
+        """True if the answers come from a majority that has lost no writes, or from every replica."""
         found = [answers[replica] for replica in group.replicas if replica in answers]
         return sum(found) >= group.majority or len(found) == len(group.replicas)
 
@@ -418,7 +422,8 @@ class Node:
         self.durable[group] = max(self.durable.get(group, 0), message.durable)
         write = self.disks[-1].write
         self.network.send(self, sender, Accepted(group, term, message.serial, *self.progress(group, term), write))
-        if len({sender, self.number}) >= group.majority:  # The origin needs no further message to know the decision.
+        # The origin node needs no further message to learn the decision.
+        if len({sender, self.number}) >= group.majority:
             for reply in message.replies:
                 if reply.request.origin == self.number:
                     self.network.reply(reply._replace(holders={**reply.holders, self.number: write}))
@@ -427,7 +432,9 @@ class Node:
         return term >= self.replica(group).promised
 
     def accept(self, group: Group, tail: Tail) -> None:
-        """Store a tail. Own entries below its floor are applied if they are of its term; others may be undecided."""
+        """Store a tail. Local entries below its floor are applied only if they have its term; others may be
+        undecided.
+        """
         if self.replica(group).tail.term == tail.term:
             tail = self.latest([tail, self.replica(group).tail])
             self.apply(group, tail.floor)
@@ -438,7 +445,7 @@ class Node:
             self.store(group, replica._replace(promised=tail.term, tail=tail))
 
     def progress(self, group: Group, term: Term) -> tuple[int, int]:
-        """`Accepted.synced` and `Accepted.applied`."""
+        """Return the values for `Accepted.synced` and `Accepted.applied`."""
         synced = self.synced(group)
         return (synced.tail.end, synced.applied) if synced.tail.term == term else (-1, -1)
 
@@ -539,5 +546,7 @@ class Node:
             del self.comparing[group]
 
     def has_inherited(self, group: Group) -> bool:
-        """True if this replica durably holds the predecessors' records. A plan ends when a majority has said so."""
+        """True if this replica durably holds the predecessors' records. A plan ends when a majority has reported
+        this.
+        """
         return self.synced(group).compared > 0

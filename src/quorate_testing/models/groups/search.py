@@ -40,7 +40,7 @@ class World:
         self.lateness = rng.choice([0.03, 0.1, 0.3])
         """The share of messages that are delayed or lost."""
         self.overlap = rng.choice([0, 0.05, 0.15])
-        """The chance, before each delivery, that the next step comes first."""
+        """The probability that the next step runs before a pending message is delivered."""
         self.planned = False
         self.filled: set[tuple[Group, int]] = set()
         """Replicas that have reported the records of their predecessors. They may have lost them since."""
@@ -160,7 +160,7 @@ class World:
     # --- clients ---
 
     def forward(self, origin: Node) -> None:
-        """Send the node's open request, or a new one, to a node that believes that it leads."""
+        """Send the node's open request, or a new one, to a node that considers itself the leader."""
         rng, request = self.rng, self.open.get(origin.number)
         if request is None or rng.random() < 0.3:
             writes = rng.random() < 0.5
@@ -231,7 +231,7 @@ class World:
                 break
 
     def duel(self, node: Node) -> None:
-        """Take over although there may be a leader, and run a request while the old one still can."""
+        """Take over although there may be a leader, and run a request on the old leader at the same time."""
         for group in self._groups_of(node):
             node.take_over(group)
         self.forward(self.rng.choice(self.nodes))

@@ -22,7 +22,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     """The inputs of a run, apart from its seed."""
 
     nodes: int = 0
-    """Founding members; 0: the seed chooses."""
+    """Number of founding members. 0: the seed chooses."""
     seconds: float = 60.0
     """Virtual seconds of load. In half of the seeds, the last three have no faults."""
     clients: int = 0
@@ -30,16 +30,17 @@ class SimOptions(msgspec.Struct, frozen=True):
     keys: int = 5
     """Number of hot keys in each of the three buckets."""
     durability: Durability | None = None
-    """None: the seed chooses."""
+    """The durability mode of the buckets. None: the seed chooses."""
     faults: tuple[str, ...] = KINDS
-    """Kinds that may occur; the seed chooses among them."""
+    """The kinds of faults that may occur. The seed chooses among them."""
     cold_keys: int = 40
     """Number of rarely used keys in each bucket."""
     cell_clients: int = 0
-    """More clients, which use counters, hashes and sets (`storage/element_client.py`). 0: the seed chooses, mostly
-    none."""
+    """Number of extra clients that use counters, hashes and sets (`storage/element_client.py`). 0: the seed chooses,
+    usually none.
+    """
     register_clients: int = 0
-    """More clients, which use a bucket without conflicts (`storage/register_client.py`). 0: none."""
+    """Number of extra clients that use a `conflicts=none` bucket (`storage/register_client.py`)."""
     regions: int = 0
     """Number of regions. 0: the seed chooses, usually one."""
     skipped: tuple[str, ...] = ()
@@ -78,7 +79,7 @@ class Outcome(msgspec.Struct, frozen=True):
     occurred: list[str] = []
     """Names of the injected faults, in order. `SimOptions.skipped` accepts these names."""
     pairs: dict[str, int] = {}
-    """For each pair of features, the number of keys on which they met. Only in the mixed workload."""
+    """For each pair of features, the number of keys that used both. Only in the mixed workload."""
 
     @property
     def ok(self) -> bool:

@@ -61,7 +61,7 @@ class Streams:
         self._seed = seed
 
     def stream(self, *path: str | int) -> SeededRng:
-        """A new generator for this path; asking twice gives two generators with the same numbers."""
+        """Return a new generator for this path. Two calls with the same path give the same numbers."""
         name = "/".join([str(self._seed), *(str(part) for part in path)])
         digest = hashlib.sha256(name.encode()).digest()
         return SeededRng(int.from_bytes(digest[:16], "big"))

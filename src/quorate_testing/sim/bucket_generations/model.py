@@ -1,4 +1,5 @@
-"""What reads may return while a bucket is deleted and replaced. It imports nothing from `quorate`.
+"""A model of the values that reads may return while a bucket is deleted and replaced. It imports nothing from
+`quorate`.
 
 A bucket is a series of *periods*, each with one set of keys, its *edition*. A delete or a load begins a new edition,
 and a rollback returns to an earlier one. Periods overlap: the next begins when the operator sends the order, and the
@@ -56,8 +57,9 @@ class Model:
         return sorted({one.edition for one in self.periods if one.began_us <= ended_us and began_us <= one.ended_us})
 
     def _possible_editions(self, write: Write) -> list[int]:
-        """The editions that a write may have gone to. One that failed may have gone to a period that has ended, at a
-        node that was cut off, and a rollback may show it."""
+        """Return the editions that a write may have reached. A failed write may have reached an earlier edition on a
+        partitioned node, and a rollback may then expose it.
+        """
         if write.edition is not None:
             return [write.edition]
         return self._editions(write.began_us if write.acknowledged_us < math.inf else 0, write.acknowledged_us)

@@ -65,7 +65,7 @@ class BucketSimulation:
         self.loop, self.trace, self.observer = VirtualLoop(), Trace(transcript), Observer(judges=False)
         self.cluster = Cluster(
             nodes=options.nodes or rng.choice((3, 4, 5)),
-            # Strict, so that every read meets every acknowledged write.
+            # Strict quorums, so that every read overlaps every acknowledged write.
             defaults=BucketProperties(
                 conflicts=rng.choice(KINDS), strict=True, durability=durability_of(streams, options)
             ),
@@ -92,7 +92,7 @@ class BucketSimulation:
         """The newest ring version that each member was seen to use."""
         self._orders_given = 0
         self._returned_us = math.inf
-        """When the last order was reported as done."""
+        """When the operator's last change was reported as done."""
         self._is_requesting = False
         self._violations: list[Violation] = []
 
@@ -185,7 +185,7 @@ class BucketSimulation:
 
         def give(node: Node, reply: Reply) -> None:
             def returned(result: Admin | Failure) -> None:
-                # A retry of an earlier order may be answered late. That says nothing about the present one.
+                # A late reply may belong to a retry of an earlier change, so ignore it.
                 if isinstance(result, Admin) and order == self._orders_given:
                     self._returned_us = self.loop.now_us
                 reply(result)
@@ -261,7 +261,7 @@ class BucketSimulation:
         return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
 
     def _partition(self, side: list[int], round_: int, behind_ms: int) -> None:
-        """Cut off these members and set back their clocks, for long enough that an order may be done without them."""
+        """Cut off these members and set back their clocks, for long enough that a change can complete without them."""
         if not side:
             return
         numbers = sorted(self.cluster.machines)

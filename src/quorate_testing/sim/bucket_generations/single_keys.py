@@ -1,4 +1,4 @@
-"""Keys that are written once, at a moment that decides whether they must stay or must be gone."""
+"""Writes single keys at chosen moments around a bucket change, and checks whether each survives as it should."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.operator import Operator, Reply
 
 OTHER_BUCKETS: Final = 8
-"""Deleted in each round."""
+"""Extra buckets that are deleted in each round."""
 ANSWERED_WITHIN_MS: Final = 250
-"""A slower write may overlap the change that is to remove it."""
+"""A write that takes longer than this may overlap the change that should remove it, so its key is not checked."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
 """The longest time that a bucket stays closed, depending on the disks and links."""
 
 WaitFor = Callable[[Callable[[], bool], str], None]
-"""wait(condition, the problem if it never holds)"""
+"""Called as wait(condition, message). The message is reported if the condition never holds."""
 
 
 class SingleKeys:
@@ -49,7 +49,7 @@ class SingleKeys:
             self._write(number, _addition(bucket, round_, number, 100, 0), [])
 
     def increment_while_isolated(self, members: list[int], bucket: bytes, round_: int) -> None:
-        """Each adds to the same counter after the change, with w=1."""
+        """Each of these members adds to the same counter after the change, with w=1."""
         for number in members:
             request = _addition(bucket, round_, number, 1, 1)
             if self._expected_values.pop((bucket, request.key), None) is not None:

@@ -69,7 +69,7 @@ def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
         own, write = join(own, dict(dots)), write.follows
     if write.context is None:
         seen = [join(own, observer.seen_clock(write.storage_key, dot)) for dot in dots]
-        return seen or ([own] if own else [])  # No disk may have shown the first put.
+        return seen or ([own] if own else [])  # The first put may never have reached a disk.
     return [clock] if (clock := join(own, write.context)) else []
 
 
@@ -362,7 +362,7 @@ LOSS, READ, ACK = 0, 1, 2
 
 
 def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list[tuple[int, int, int, int]]:
-    """(time, kind, index, turn) of all losses, reads and acknowledgements."""
+    """Return (time, kind, index, turn) of all losses, reads and acknowledgements, in time order."""
     events = [(time_us, LOSS, 0, 0) for time_us in history.losses_us]
     events += [(time_us, LOSS, index, 1) for index, (time_us, _) in enumerate(damages)]
     events += [(read.invoked_us, READ, index, 0) for index, read in enumerate(history.reads)]

@@ -5,7 +5,7 @@ of the R has it, so the reply's clock must cover it. This holds in every bucket,
 values.
 
 A wiped disk is no exemption if H is at least the bucket's w, because the new disk is refilled before it counts. Other
-losses are: a machine that lost power may lack its last writes without knowing it.
+losses are exempt: a machine that lost power may lack its last writes without knowing it.
 """
 
 from __future__ import annotations

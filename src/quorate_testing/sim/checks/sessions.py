@@ -114,8 +114,9 @@ class _AckedDots:
         self.invoked_us = [invoked_us for _, _, invoked_us in acked]
 
     def last(self, counter: int, before_us: int, after_us: int) -> int:
-        """The last counter up to `counter` whose write began after `after_us` and was acknowledged before `before_us`;
-        0 if there is none, or none but through late retries of events that were made before `after_us`."""
+        """Return the highest counter up to `counter` whose write began after `after_us` and was acknowledged before
+        `before_us`. Returns 0 if there is none. Late retries of events from before `after_us` do not count.
+        """
         index = bisect_right(self.counters, counter) - 1
         while index >= 0:
             completed_us = self.completed_us[index]
@@ -279,7 +280,7 @@ class _Past(NamedTuple):
     clock: VersionVector
     events: int
     from_puts: int
-    """Number of these events with an explicit context, and number of those contexts that came from a put."""
+    """Number of these events that had an explicit context, and how many of those contexts came from a put."""
 
 
 NO_PAST: Final = _Past({}, 0, 0)

@@ -52,7 +52,7 @@ class ReplacingWrites:
             self._lists.append(([begun_us for begun_us, _ in chosen], done_us[::-1]))
 
     def first_done_us(self, after_us: int, w_min: int) -> float:
-        """When the first write with this W at least that began after `after_us` was acknowledged."""
+        """Return the earliest acknowledgement among the writes with at least this W that began after `after_us`."""
         begun_us, done_us = self._lists[w_min - 1]
         index = bisect_right(begun_us, after_us)
         return done_us[index] if index < len(begun_us) else inf

@@ -336,7 +336,7 @@ class Cluster:
         if self.defaults.durability == "os":
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
-        machine.forgetful = True  # Until its peers confirm that it lost no votes.
+        machine.forgetful = True  # It counts as having lost votes until its peers confirm otherwise.
         return machine.disk.lose_power(loses_all)
 
     def wipe(self, number: int) -> None:
@@ -440,7 +440,8 @@ class Cluster:
             rings = machine.node.rings
             if rings.may_be_restored or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
-            if rings.chain.memory is Memory.FOUNDING:  # Until it learns that other members have a longer history.
+            # It trusts its empty store until it learns that other members have a longer history.
+            if rings.chain.memory is Memory.FOUNDING:
                 return rings.chain.ring.version + 1 >= self.ring.version
             machine.forgetful = False
         return not machine.forgetful
@@ -456,7 +457,7 @@ class Cluster:
                 found[number] = max(1, len(node.bootstrap.partitions))
         return found
 
-    filling = bootstrap  # The name that an example of 0.10 uses.
+    filling = bootstrap  # An alias, because an example of release 0.10 uses this name.
 
     # Clocks.
 
@@ -525,7 +526,7 @@ class Cluster:
         return self.loop.now_us - max(lost_us, damaged_us) < RECENT_LOSS_US
 
     def stored(self, number: int, stored_key: bytes) -> bytes | None:
-        """The envelope on this member's disk."""
+        """Return the key's stored bytes on this member's disk, including their envelope."""
         return self.machines[number].disk.values[Space.DATA].get(stored_key)
 
 

@@ -35,7 +35,7 @@ class BadBlocks:
                 cluster.stop(number)
             self._fault_context.history.losses_us.append(cluster.loop.now_us)
             rebuilt = machine.disk.take_snapshot()
-            rebuilt.clean = False  # The hash trees that the stop has saved are wrong.
+            rebuilt.clean = False  # The hash trees that were saved during the stop do not match the rebuilt store.
             cluster.set_back(number, rebuilt, restarted=False)
             cluster.copies.leaving.pop(number, None)
 
@@ -52,7 +52,7 @@ class BadBlocks:
         keys = stored[int(place * len(stored)) :][:size]
         scene.history.losses_us.append(cluster.loop.now_us)
         scene.history.wipes_us.append(cluster.loop.now_us)
-        cluster.copies.leaving[machine.number] = True  # Other faults must not count on its copies.
+        cluster.copies.leaving[machine.number] = True  # Other faults must not rely on this member's copies.
         machine.disk.break_block(BadBlock(space, keys, writes))
         scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
         return f"n{machine.number}, {len(keys)} keys of {space.name}"

@@ -49,11 +49,11 @@ Injector = Callable[[FaultInstance], str]
 
 
 class WorkloadData(NamedTuple):
-    """What faults need to know about the workload."""
+    """The information about the workload that faults need."""
 
     history: History
     promised: Callable[[], Mapping[bytes, VersionVector]]
-    """For each storage key, a clock that covers what is acknowledged."""
+    """For each storage key, a clock that covers all acknowledged writes."""
     register_names: Iterable[tuple[bytes, bytes]]
     """(bucket, key) of the keys in `conflicts=none` buckets that were used."""
     random_key_name: Callable[[SeededRng], tuple[bytes, bytes]]
@@ -109,7 +109,8 @@ class FaultContext:
     def victim(self, rng: SeededRng) -> int:
         """Return a random member whose process is running, or 0 if there is none."""
         machines = self.cluster.machines
-        wanted = rng.sample(list(machines), len(machines))  # Draw first, so the draws do not depend on who is running.
+        # Draw first, so that the random sequence does not depend on which nodes are running.
+        wanted = rng.sample(list(machines), len(machines))
         return next((number for number in wanted if machines[number].up), 0)
 
     def any_key(self, rng: SeededRng) -> bytes:
@@ -156,7 +157,8 @@ class FaultContext:
         )
 
     def _ring_keeps_majority(self, victim: int) -> bool:
-        """False if `conflicts=none` keys are in use, and no majority of the ring's voters would keep its disks' votes.
+        """False if `conflicts=none` keys are in use, and no majority of the ring's voters would still have its votes on
+        disk.
 
         Those keys need a new ring version after a lost disk, which only `quorate force` could then make.
         """

@@ -86,7 +86,8 @@ class DaySkipper:
     def _choose_absent(self, rng: SeededRng) -> list[int]:
         """Choose the absent nodes: none, one, a region or zone, or a random set. At least one node stays."""
         machines = self._cluster.machines
-        drawn = rng.sample(list(machines), len(machines))  # Draw first, so the draws do not depend on who is running.
+        # Draw first, so that the random sequence does not depend on which nodes are running.
+        drawn = rng.sample(list(machines), len(machines))
         how, share = rng.random(), rng.random()
         up = [number for number in drawn if machines[number].up]
         if how < 0.2 or len(up) < 2:

@@ -1,7 +1,7 @@
-"""Takes the leader away from a replica group, again and again, while it has an undecided write.
+"""Repeatedly kills or isolates the leader of a replica group while it has an undecided write.
 
-Faults at random times seldom fall into a round, and most last so long that a run has only a few takeovers. These are
-aimed and brief. They leave little calm for anything else, so they occur only if the options name them.
+Faults at random times rarely hit a consensus round, and most last so long that a run has only a few takeovers. These
+faults are targeted and brief. They leave the cluster little quiet time, so they occur only if the options name them.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ PAUSE_MS: Final = 100.0
 """The mean time from the end of one failover to the next."""
 POLL_INTERVAL_MS: Final = 0.5
 LAGS_MS: Final = (0.0, 30.0, 300.0)
-"""How long one follower gets nothing from the leader beforehand. The longest lag spans checkpoints."""
+"""Possible times for which one follower receives nothing from the leader before the failover. The longest spans
+checkpoints.
+"""
 UNANSWERED_MS: Final = 30.0
-"""For this long, the leader's last entries still arrive, but no answer reaches it."""
+"""For this long, followers still receive the leader's last entries, but their replies are lost."""
 ABSENCES_MS: Final = (50.0, 200.0, 500.0)
 KILLED_SHARE: Final = 0.2
 
@@ -40,7 +42,7 @@ class Failovers:
             self._fault_context.later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
 
     def _writing_leaders(self) -> list[tuple[int, tuple[int, ...]]]:
-        """(leader, voters) of each group with followers and an undecided write."""
+        """Return (leader, voters) of each group that has followers and an undecided write."""
         return [
             (number, tail.voters)
             for number, machine in self._cluster.machines.items()
@@ -68,7 +70,7 @@ class Failovers:
     def _inject(self, fault: FaultInstance, leader: int, followers: list[int], absence_ms: float) -> None:
         scene, cluster, rng = self._fault_context, self._cluster, fault.rng
         scene.block([(leader, follower) for follower in followers], absence_ms)
-        # These followers notice the failure immediately. The leader does not, and goes on.
+        # These followers notice the failure immediately. The leader does not, and keeps sending.
         for follower in rng.sample(followers, 1 + rng.below(len(followers))):
             cluster.network.reset(follower, leader)
         if rng.chance(KILLED_SHARE) and cluster.machines[leader].up:

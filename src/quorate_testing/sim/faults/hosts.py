@@ -1,7 +1,7 @@
 """Faults of whole hosts: several lose power together, one is slow, or one is lost with all its workers.
 
-A power failure takes unsynced writes only with `durability=fsync`, where no acknowledged write may be among them. The
-transactions workload can judge more, and has its own blackouts (`transactions/blackouts.py`).
+A power failure drops unsynced writes only with `durability=fsync`, where none of them is acknowledged. The transactions
+workload also checks `durability=os`, with its own blackouts (`transactions/blackouts.py`).
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class HostFaults:
         return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
 
     def _lose_host(self, fault: FaultInstance) -> str:
-        """Cut off a host, so that its workers could acknowledge writes among themselves. Then take all its disks."""
+        """Cut off a host, so that its workers could acknowledge writes among themselves. Then wipe all its disks."""
         workers, cut_ms = self._any_host(fault), fault.rng.uniform(100.0, 4_000.0)
         if not workers:
             return ""

@@ -117,7 +117,8 @@ class MembershipChanges:
         self.removals = 0
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
-        if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:  # Both make plans, which need votes.
+        # Both kinds of change start plans, which need a majority of the voters.
+        if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:
             faults.scene.may_forget = self._may_forget
         cluster.rings.on_newest.append(self._on_newest)
         cluster.on_departed = self._on_departed
@@ -288,7 +289,7 @@ class MembershipChanges:
     def _property(self, fault: FaultInstance) -> None:
         _, node = self._any_ready_node(fault)
         if node is not None:
-            self._lifetime_s += 1  # Each value is unique, so it identifies its order.
+            self._lifetime_s += 1  # Each value is unique, so it identifies the request that set it.
             log, cluster = self.log, self._cluster
             order = log.record_request(LIFETIME, self._lifetime_s, cluster.loop.now_us, by=fault.name)
 
@@ -331,7 +332,8 @@ class MembershipChanges:
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
             by = "" if leave else self._candidates.another()
-            remedy = Remedy(accept_partial_transactions=True)  # `_may_leave` has found that nothing is lost.
+            # `_may_leave` has already checked that no acknowledged write is lost.
+            remedy = Remedy(accept_partial_transactions=True)
             change = MembershipChange(
                 "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
             )

@@ -183,13 +183,13 @@ class Disk:
         return lost
 
     def flip(self, key: bytes, bit: int, space: Space = Space.DATA) -> None:
-        """Damage what is stored under `key`."""
+        """Corrupt the value that is stored under `key`."""
         stored = bytearray(self.values[space][key])
         stored[bit // 8 % len(stored)] ^= 1 << bit % 8
         self.values[space][key] = bytes(stored)
 
     def break_block(self, block: BadBlock) -> None:
-        """Lose the keys of `block`. Reads of them fail until the disk is rolled back."""
+        """Make the keys of `block` unreadable until the disk is rolled back."""
         self.write_back()
         for key in block.keys:
             self._set(block.space, key, None)
@@ -293,7 +293,9 @@ class Disk:
 
 
 def _space_for(space: Space, key: bytes) -> Space:
-    """Pages lie apart from the records, so that checks and faults can treat every pair of `Space.DATA` as a record."""
+    """Pages are stored separately from records, so that checks and faults can treat every pair of `Space.DATA` as a
+    record.
+    """
     return Space.META if space == Space.DATA and key.startswith(PAGES) else space
 
 

@@ -20,7 +20,9 @@ _SMALL_FANOUT = 2
 
 
 def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
-    """Every page that was ever stored, or is about to be. Checks and backups read them, whatever was removed since."""
+    """Return every page that was ever stored or queued. Checks and backups can thus read pages that were later
+    removed.
+    """
     sources: list[Callable[[bytes], bytes | None]] = [disk.written_pages.get for disk in disks]
     sources += [node.storage.pages.cached for node in nodes]
 
@@ -31,7 +33,9 @@ def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
 
 
 def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
-    """True if the node has stored or logged all pages of its record. Its cache would hide their loss from readers."""
+    """True if the node has stored or logged all pages of its record. A read cannot check this, because the cache
+    hides a loss.
+    """
     try:
         left = [] if envelope is None else roots_in(unpack(stored_key, envelope)[2])
     except DamagedRecord:  # The node has noticed the loss.

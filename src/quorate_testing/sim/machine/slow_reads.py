@@ -1,6 +1,6 @@
 """The cache and the read latency of a simulated disk. Implements the `DiskReads` port.
 
-A background read takes virtual time. A read on the event loop cannot, so it is counted instead.
+A background read takes virtual time. A read on the event loop cannot advance time, so it is counted instead.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def has_slow_reads(streams: Streams, options: SimOptions) -> bool:
 
 
 class SlowReads:
-    """Every row is cold, even an absent one, until it is read or written."""
+    """A simulated cache in which every row, even an absent one, is cold until it is read or written."""
 
     def __init__(self, scheduler: Scheduler, rng: Rng, read_ms: float, rows_max: int) -> None:
         self._scheduler = scheduler

@@ -1,4 +1,4 @@
-"""The availability check in a partition: two isolated nodes serve shopping carts, whichever replicas they have.
+"""The availability check in a partition: two isolated nodes serve shopping carts, whether or not they are replicas.
 
 The model allows any refusal, and lets the clocks decide between concurrent TTLs. So these keys have a script with exact
 replies instead: the small side refuses nothing, and no removed item or replaced value returns afterwards.
@@ -16,7 +16,7 @@ TAGS: Final = 4
 SESSION_MS: Final = 500
 
 Steps = list[tuple[Words, Any]]
-"""Commands, each with the reply that it must get."""
+"""A list of commands, each with its expected reply."""
 
 _TYPES: Final = (
     (("HSET", "{}", "1"), "HDEL", "HEXISTS"),

@@ -25,7 +25,7 @@ from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import Operation
 
 TWINS: Final = "twins"
-"""The bucket of all twins. It has `conflicts=none` and no `ttl`."""
+"""The bucket of the twin keys, which commands copy to and from. It has `conflicts=none` and no `ttl`."""
 SCRIPT: Final = """
 local replies = {}
 for i, command in ipairs(ARGV) do
@@ -34,7 +34,7 @@ for i, command in ipairs(ARGV) do
   replies[i] = redis.pcall(words[1], KEYS[1], unpack(words, 3))
 end
 return replies"""
-"""Runs each argument as a command."""
+"""A Lua script that runs each argument as a command."""
 
 
 @dataclass
@@ -43,7 +43,9 @@ class Bucket:
 
     name: str
     conflicts: tuple[str, ...]
-    """Has both the old and the new setting from the start of a change until the end of the round."""
+    """The `conflicts` setting. From the start of a change until the end of the round, this has both the old and the
+    new one.
+    """
     strict: bool = False
     ttl_s: int = 0
     regions: tuple[str, ...] = ()
@@ -60,7 +62,7 @@ class Subject:
     features: set[str] = field(default_factory=set)
     contexts: dict[str, tuple[str, Operation]] = field(default_factory=dict)
     attempts: dict[Command, Operation] = field(default_factory=dict)
-    """Writes with an operation id."""
+    """The writes that carry an operation id."""
 
     @property
     def name(self) -> str:
@@ -118,7 +120,7 @@ class Clients:
             exchange(request, _pipeline(subject, request))
 
     def call(self, number: int, pipeline: Sequence[Words], then: Callable[[list[Any]], None]) -> None:
-        """Send commands that the model does not judge."""
+        """Send commands that are not checked against the model."""
         connection, told = self._ports.connect(number), f"c0 n{number} {'; '.join(map(' '.join, pipeline))}"
         self._begin(0, told)
 
@@ -131,7 +133,7 @@ class Clients:
         connection.send(pipeline, answered)
 
     def flush(self, number: int, subjects: Sequence[Subject], then: Callable[[], None]) -> None:
-        """FLUSHALL is a delete of each key and each twin that its listing finds."""
+        """Send FLUSHALL, and record it as a delete of each key and each twin that its listing finds."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
 
         def answered(replies: list[Any]) -> None:
@@ -229,7 +231,9 @@ def _add(subject: Subject, operation: Operation, replies: list[object]) -> bool:
 
 
 def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -> None:
-    """All attempts are one write. If the first was done, a repeat does nothing, and must not report otherwise."""
+    """Record a retry. All attempts count as one write: if the first was done, the retry must have no effect and
+    report none.
+    """
     first = subject.attempts[operation.commands[0]]
     if not first.known:
         subject.history.remove(first)
@@ -241,14 +245,14 @@ def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -
 
 
 def _part_of(operation: Operation, command: Command, previous: Operation | None) -> Operation:
-    """In an always-writable bucket, the commands of a MULTI run in order, but not together."""
+    """Split a MULTI in an always-writable bucket, where its commands run in order but not atomically."""
     return replace(operation, commands=(command,), follows=previous, name=object())
 
 
 def _pipeline(subject: Subject, request: Request) -> list[Words]:
     spelled = [subject.with_contexts(command) for command in request.commands]
     if request.commands[0] in subject.attempts:
-        # A client marks its repeats in the time limit, which refers to its clock.
+        # A client marks a retry in its TIMEOUT option, which uses the client's own clock.
         return [("KV.CLUSTER", "TIMEOUT", "100@1000"), (*spelled[0], "TIMEOUT", "2000@1000:2")]
     if request.wrapper == "script":
         return [("EVAL", SCRIPT, "1", subject.name, *(" ".join(command) for command in request.commands))]

@@ -1,4 +1,6 @@
-"""The features that the workload mixes. Each seed enables about half of them, so that rare pairs meet often."""
+"""The features that the workload mixes. Each seed enables about half of them, so that unusual pairs of features are
+often tested together.
+"""
 
 from __future__ import annotations
 

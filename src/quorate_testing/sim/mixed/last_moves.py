@@ -1,6 +1,6 @@
-"""Moves that are under way when a region is lost.
+"""Checks moves between keys that are in progress when a region is lost.
 
-The region takes its latest writes with it, so the model cannot judge these keys by their replies. One rule holds
+The region's latest writes are lost with it, so the model cannot check these keys by their replies. One rule holds
 whatever the reply: a value that every region had is still in the source or in the destination.
 """
 
@@ -44,8 +44,9 @@ class Move(NamedTuple):
 
 
 def draw_moves(rng: SeededRng, buckets: Sequence[Bucket], lost_region: str, number: int) -> list[Move]:
-    """Draw moves between buckets that survive. Never between two `conflicts=none` buckets, which would be a
-    transaction."""
+    """Draw moves between buckets that survive the loss. Two `conflicts=none` buckets are never paired: that would be
+    a transaction.
+    """
     surviving = [bucket for bucket in buckets if bucket.regions != (lost_region,)]
     pairs = [pair for pair in product(surviving, repeat=2) if any(one.conflicts != ("none",) for one in pair)]
     moves = []

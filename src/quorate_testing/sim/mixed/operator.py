@@ -1,4 +1,4 @@
-"""What an operator does in the mixed workload: set buckets, back up and restore, lose and rebuild a region."""
+"""The operator's actions in the mixed workload: configure buckets, back up and restore, lose and rebuild a region."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from quorate_testing.sim.machine.pages import with_pages
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
 NOTHING_IS_LOST: Final = Remedy(accept_partial_transactions=True)
-"""The nodes cannot know that every write had arrived before a region was lost."""
+"""Accepts the risk of loss, because the nodes cannot know that every write had arrived before the region was lost."""
 
 Reply = Callable[[Admin | Failure], None]
 Backup = list[tuple[bytes, bytes]]
-"""(key, record) from every disk."""
+"""A backup: the (key, record) pairs from every disk."""
 
 
 class Stuck(Exception):
@@ -42,14 +42,14 @@ class Operator:
         self._cluster = cluster
         self._candidates = Candidates(cluster.layout)
         self.pending = 0
-        """Number of orders that are not done yet."""
+        """Number of the operator's requests that have not completed."""
         self.last_failure = ""
         self._sources: dict[str, Source] = {}
         """The source of each bucket's latest backup. A restore under the same name is a merge."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:
-        """Send an order to one node after another until it succeeds."""
+        """Send an operator's request to one node after another until it succeeds."""
         self.pending += 1
         cluster, attempts, done = self._cluster, 0, False
 
@@ -83,9 +83,9 @@ class Operator:
         self.order(lambda node, reply: node.raise_feature_level(reply))
 
     def convert(self, name: str, conflicts: str) -> None:
-        """Order the change again if a fault has made the cluster take it back.
+        """Change a bucket's `conflicts`, and retry if a fault makes the cluster abort the change.
 
-        The order is done only when every running node has answered its attempts. An unanswered one may still take
+        The change is done only when every running node has answered its attempts. An unanswered one may still take
         effect, and would undo the next conversion.
         """
         changes = {"conflicts": conflicts, "strict": "default"}
@@ -109,8 +109,9 @@ class Operator:
         self.order(give)
 
     def seal_stores(self) -> None:
-        """Do what a real backup does before it copies a store: an acknowledged write may still be only in the tails of
-        its replica group."""
+        """Apply the replica groups' logs, as a real backup does before it copies a store. An acknowledged write may
+        be only in a log.
+        """
 
         def seal(node: Node, _: Node, reply: Reply) -> None:
             unapplied = Failure("unavailable", "a store lacks the last writes of its replica groups")
@@ -122,10 +123,13 @@ class Operator:
             self.order(partial(seal, node))
 
     def back_up(self, bucket: str) -> Backup:
-        """Of a register's copies, only those of the highest ballot count, as in `interface.backups.merged_records`."""
+        """Copy the records of all disks. For a `conflicts=none` key, only the copies with the highest ballot count,
+        as in `interface.backups.merged_records`.
+        """
         metadata = self._cluster.rings.newest.metadata
         serialised = metadata.buckets.properties(bucket.encode()).serialised
-        stored_name = metadata.bucket_epochs.live(bucket.encode())  # A flush leaves the former epoch on the disks.
+        # After a flush, the disks still hold the bucket's former epoch.
+        stored_name = metadata.bucket_epochs.live(bucket.encode())
         self._sources[bucket] = Source.OWN_REGISTERS if serialised else Source.WRITABLE
         copies = [
             (split_storage_key(key)[2], unpack(key, stored)[2])

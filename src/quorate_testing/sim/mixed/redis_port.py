@@ -47,7 +47,7 @@ class Connection(asyncio.Transport):
         self._protocol.connection_made(self)
 
     def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None]) -> None:
-        """`answer` gets one reply for each command: `UNKNOWN` if the connection ends first."""
+        """Send a pipeline. `answer` gets one reply for each command, or `UNKNOWN` if the connection ends first."""
         assert self._process is not None and self._answer is None
         self._answer, self._awaited, self._replies = answer, len(pipeline), []
         data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
@@ -124,13 +124,15 @@ class RedisPorts:
 
 
 def final_reply(replies: list[Any]) -> Any:
-    """The reply that tells a pipeline's outcome. For a discarded MULTI, that is the error of the refused command."""
+    """Return the reply that shows a pipeline's outcome. For a discarded MULTI, that is the error of the refused
+    command.
+    """
     errors = [reply for reply in replies if isinstance(reply, hiredis.ReplyError)]
     return errors[0] if errors and str(errors[-1]).startswith("EXECABORT") else replies[-1]
 
 
 def as_in_model(command: Words, reply: Any) -> object:
-    """A reply in the form that the model uses."""
+    """Convert a reply to the form that the model uses."""
     if isinstance(reply, Error):
         return reply
     if isinstance(reply, hiredis.ReplyError):

@@ -48,7 +48,7 @@ from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, ex
 from quorate_testing.sim.observers.observer import Observer
 
 SECONDS_PER_ROUND: Final = 10
-"""A run has one round for this many of `SimOptions.seconds`, however long the rounds take."""
+"""A run has one round for each this many seconds of `SimOptions.seconds`, however long the rounds really take."""
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
@@ -64,7 +64,7 @@ HISTORY_SHOWN: Final = 14
 KEYS_CHECKED: Final = "keys checked against the model"
 CARTS: Final = "carts on the small side of a partition"
 BETWEEN_SKEWS_MS: Final = 100
-"""After this long, every node's clock has passed the time that any other showed."""
+"""This exceeds the largest clock skew, so afterwards every clock has passed any time that another had shown."""
 LAST_MOVES: Final = "moves during the loss of a region"
 
 
@@ -246,14 +246,14 @@ class MixedSimulation:
         self._wait(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
-        clients.round += 2  # A conversion ends in between.
+        clients.round += 2  # A bucket's conversion finishes between the rounds.
         clients.disturbed = clients.moving = False
         for bucket in self._buckets:
             bucket.conflicts = bucket.conflicts[-1:]
         self._read_everywhere(rng)
 
     def _prepare_expiry(self, number: int) -> None:
-        """Give some keys a lifetime that all replicas know, and that ends during the round."""
+        """Give some keys a TTL that all replicas have stored, and that ends during the round."""
         if act := self._draw_action(f"e{number}", "expire", 0.35):
             for subject in self._subjects:
                 requests = self._traffic(subject, act.rng).about_to_expire()
@@ -294,7 +294,8 @@ class MixedSimulation:
     def _lose_region(self, region: str, number: int) -> None:
         lost = [subject for subject in self._subjects if subject.bucket.regions == (region,)]
         self._settle(decided_too=True)
-        # Backups, and copies that other regions held while this one was rebuilt, would bring back what is lost now.
+        # Backups, and copies that other regions held while this one was rebuilt, would restore the data that is lost
+        # now.
         self._backups.clear()
         self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies")
         moves = self._begin_last_moves(region, number)
@@ -310,7 +311,7 @@ class MixedSimulation:
             )
 
     def _begin_last_moves(self, region: str, number: int) -> dict[Move, list[Any]]:
-        """Start moves while frames from `region` get lost. Each list will hold the move's reply."""
+        """Start moves while frames from `region` are being lost. Each move's reply is later appended to its list."""
         act = self._draw_action(f"m{number}", "rename", 1.0)
         if act is None:
             return {}
@@ -345,7 +346,9 @@ class MixedSimulation:
         self._wait(lambda: all(map(self._replicas_agree, names)), "the replicas never converged")
 
     def _call(self, number: int, pipeline: list[Words]) -> list[Any]:
-        """Send commands that belong to no subject. The list will hold their replies."""
+        """Send commands that are not part of any key's history. Their replies are later appended to the returned
+        list.
+        """
         replies: list[Any] = []
         self._clients.call(number, pipeline, replies.extend)
         return replies
@@ -360,7 +363,7 @@ class MixedSimulation:
         self._create(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
         tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAGS)]
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
-        # The small side has as few replicas of the first tag as possible.
+        # Choose the minority side so that it has as few replicas of the first tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
         shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
         self._expect([step for one in shoppers for step in one.before], numbers, rng)
@@ -395,7 +398,9 @@ class MixedSimulation:
                 )
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
-        """Merge an earlier backup, which must change nothing, or go on with a new one under another name."""
+        """Merge an earlier backup, which must change nothing, or restore a new one under another name and continue
+        with that.
+        """
         bucket, operator = rng.choice(self._buckets), self._operator
         backup = self._backups.pop(bucket.name, None)
         if backup is None:
@@ -650,7 +655,7 @@ class MixedSimulation:
             step_us = min(2 * step_us, 100_000)
 
     def _settle(self, decided_too: bool = False) -> None:
-        """Wait until the cluster is healthy, no order is under way, and all replicas are equal."""
+        """Wait until the cluster is healthy, no operator's change is in progress, and all replicas are equal."""
         cluster, operator = self.cluster, self._operator
         try:
             self._wait(lambda: not operator.pending, "an operator's change did not finish")
@@ -673,7 +678,7 @@ class MixedSimulation:
             return False
         members = cluster.awaited()
         nodes = [cluster.machines[number].node for number in members]
-        # A node that still expects hints refuses reads. One that cannot use a replica yet asks a fallback.
+        # A node that still expects hints refuses reads, and a node that cannot use a replica yet asks a fallback.
         return all(
             node is not None
             and node.view.version == cluster.ring.version

@@ -1,4 +1,6 @@
-"""Draws the requests for one key. Every value and every increment is unique, so a reply shows what it includes."""
+"""Draws the requests for one key. Every value and every increment is unique, so a reply shows which writes it
+includes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ KEY: Final = "key"
 TWIN: Final = "twin"
 """A key in another bucket that `KEY` is copied to and from."""
 FULL_READ: Final = ("KV.GET", KEY)
-"""Shows the value, its type, its content type and its lifetime."""
+"""A command that reads the value, its type, its content type and its expiry."""
 
 _NAMES: Final = ("a", "a", "b", "c")
 _LIFETIMES_MS: Final = (8, 60, 250, 250, 700, 700, 1_500, 4_000, 600_000)
@@ -30,7 +32,7 @@ class Request(NamedTuple):
     commands: tuple[Command, ...]
     features: tuple[str, ...] = ()
     wrapper: str = ""
-    """`multi` or `script`; empty for a single command."""
+    """How the commands are sent: `multi`, `script`, or empty for a single command."""
     watched: bool = False
 
 
@@ -63,7 +65,9 @@ class Traffic:
         return Request(((name, KEY, *arguments),))
 
     def write(self, alone: bool, first_client: bool) -> list[Request]:
-        """A write, with the read that it needs. `alone`: no other client writes the key in this round."""
+        """Draw a write, with the read that it needs. `alone` is true if no other client writes the key in this
+        round.
+        """
         rng = self._rng
         feature = rng.choice(("rename", "multi", "script", "context", "", "", "", ""))
         if feature not in self._features:
@@ -88,7 +92,7 @@ class Traffic:
         return Request((("APPEND", KEY, self._text()),), ("string", "race"))
 
     def renewal_and_put(self) -> tuple[list[Request], Request, Request]:
-        """Requests that make the key a counter, and then two that are to race."""
+        """Return the requests that make the key a counter, and then a TTL change and a put that will race."""
         counter = [Request((("DEL", KEY),), ("reset",)), Request((("INCRBY", KEY, self._amount()),), ("counter",))]
         renewal = self._rng.choice((("GETEX", KEY, "PX", "600000"), ("PERSIST", KEY)))
         put = ("SET", KEY, self._amount(), *self._rng.choice(((), ("PX", "900000"))))
@@ -113,13 +117,15 @@ class Traffic:
         return [Request((command,), ("context",)) for command in ((*FULL_READ, context), *writes)]
 
     def _move(self, alone: bool) -> list[Request]:
-        """RENAME is not atomic, so its source must have no other writer."""
+        """Draw a RENAME or COPY. RENAME is not atomic, so its source must have no other writer."""
         choices = [("COPY", KEY, TWIN, "REPLACE"), ("COPY", TWIN, KEY, "REPLACE"), ("RENAME", TWIN, KEY)]
         command = self._rng.choice([*choices, ("RENAME", KEY, TWIN)] if alone else choices)
         return [Request((command,), ("rename",)), Request((("KV.GET", TWIN),))]
 
     def _wrapped_command(self) -> tuple[Command, tuple[str, ...]]:
-        """Scripts cannot call the KV commands, and MULTI does not isolate them."""
+        """Draw a command for a script or MULTI. Scripts cannot call the KV commands, and MULTI does not isolate
+        them.
+        """
         command, features = self._command()
         return (("EXISTS", KEY), ()) if command[0].startswith("KV.") else (command, features)
 

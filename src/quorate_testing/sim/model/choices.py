@@ -1,4 +1,6 @@
-"""Lets straight-line code say "either of these is allowed", and runs it once for each combination."""
+"""Nondeterministic choice: lets ordinary code pick one of several allowed options, and reruns it for each
+combination.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ Item = TypeVar("Item")
 
 
 class Chooser:
-    """Follows the given choices, then takes the first option and remembers the others."""
+    """Replays the given choices, then takes the first option at each new choice and records the untried ones."""
 
     def __init__(self, given: tuple[int, ...]) -> None:
         self._given = given

@@ -1,4 +1,6 @@
-"""What each command replies, and how it changes the facts that it sees. The same alone, in MULTI and in a script."""
+"""Defines each command's reply, and how it changes the facts that it sees. It behaves the same alone, in MULTI and
+in a script.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,9 @@ class Row(NamedTuple):
 
 
 def run(step: Step, command: Command) -> object:
-    """Change `step.facts`, and return the reply. A `Moment` in it stands for any time within its bounds."""
+    """Run a command: change `step.facts`, and return the reply. A `Moment` in the reply matches any time within its
+    bounds.
+    """
     name, key, *arguments = command
     try:
         for run_group in (_strings, _collections, _lists, _lifetimes, _keys, _contexts):
@@ -91,12 +95,12 @@ def _append(step: Step, key: Key, more: str) -> int:
     # An edited number is no longer JSON.
     _put_keeping_lifetime(step, key, value + more, "" if content_type == "application/json" else content_type)
     if not step.alone and any(map(is_text, expired)) and key.choose.maybe():
-        key.restore(expired)  # The other side of a partition may have prolonged them.
+        key.restore(expired)  # The other side of a partition may have extended the TTL of these values.
     return len(value + more)
 
 
 def _old_value(step: Step, key: Key) -> str | None:
-    """For a command that returns the value and resets it."""
+    """Return the old value, for a command that returns the value and resets it."""
     old = key.get(STRING)
     if old is not None and is_number(old):
         step.drained.update(fact for fact in key.facts() if isinstance(fact.value, int))
@@ -108,7 +112,8 @@ def _exchange(step: Step, key: Key, value: str) -> str | None:
     expired = [fact for fact in key.all if fact not in key.live]
     _put(key, value)
     if not step.alone and any(isinstance(fact.value, int) for fact in expired) and key.choose.maybe():
-        key.restore(expired)  # It has not returned these increments, and another region may have prolonged them.
+        # The command has not returned these increments, and another region may have extended their TTL.
+        key.restore(expired)
     if before is not None and is_number(value):
         key.continue_generation(before)
     return old
@@ -145,9 +150,11 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
 
 
 def _passed_on(step: Step, key: Key, target: Key | None = None) -> Moment | None:
-    """The lifetime of a value that is rewritten, or copied to `target`. The time that this takes may be added.
+    """Return the lifetime of a value that is rewritten, or copied to `target`. The duration of the command may be added
+    to it.
 
-    The key's own lifetime stays. Its bucket's gives way to the `ttl` of the target's bucket, if there is one.
+    A key's own TTL is kept. A TTL that came from the bucket is replaced by the `ttl` of the target's bucket, if that
+    has one.
     """
     end = key.own_end
     if target is not None and not step.ttls_ms[target.name] and key.end != NEVER:
@@ -166,11 +173,11 @@ def _increment(key: Key, type: str, name: str, amount: int) -> int:
 
 def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
     old = key.get(type, name)
-    # Adding what is there still wins over a concurrent removal. It need not count as a write otherwise.
+    # Adding an existing member still wins over a concurrent removal. Otherwise it need not count as a write.
     if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
         return 0
     if old == value and type == HYPERLOGLOG and key.choose.maybe():
-        key.changed()  # It only restarts the bucket's `ttl`.
+        key.changed()  # The command only restarts the bucket's `ttl`.
         return 0
     key.remove(type, name)
     key.add(type, name, value)
@@ -230,7 +237,8 @@ def _lifetimes(step: Step, key: Key, words: list[str]) -> object:
             if condition and not (found and _holds(condition[0], key, end)):
                 return 0
             if end.is_before(step.now, key.choose):
-                key.clear()  # As DEL, which in an `lww` bucket also wins over earlier writes that it has not seen.
+                # This acts like DEL, which in an `lww` bucket also wins over earlier writes that it has not seen.
+                key.clear()
             elif found:
                 key.expire(end)
             return found
@@ -276,7 +284,7 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
             if not _copy(step, key, Key(step, target)):
                 raise Refused("ERR")
             if step.unfinished and not step.is_transaction and key.choose.maybe():
-                return None  # It has written the target, and not removed the source.
+                return None  # The command has written the target, but has not removed the source.
             if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
                 return "OK"  # The source expired before its removal. A node with a slower clock still shows it.
             _remove_moved(key)
@@ -285,7 +293,9 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
 
 
 def _remove_moved(key: Key) -> None:
-    """A hidden value of another type may stay. The removal is then a write to it, and restarts the bucket's `ttl`."""
+    """Remove the source of a move. A hidden value of another type may stay: the removal then counts as a write to
+    that value, and restarts the bucket's `ttl`.
+    """
     if key.hides_another_type and key.choose.maybe():
         for name in {fact.name for fact in key.facts()}:
             key.remove(key.type, name)
@@ -295,7 +305,9 @@ def _remove_moved(key: Key) -> None:
 
 
 def _remove_taken(key: Key, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
-    """An expired generation may stay, for the case that a concurrent write has prolonged it."""
+    """Remove the value that a command returned. An expired value may stay, in case a concurrent write has extended
+    its TTL.
+    """
     expired = [fact for fact in key.all if fact not in key.live]
     spared = expired if not all(is_text(fact) or fact.type == LIFETIME for fact in expired) else []
     spared = spared if spared and key.choose.maybe() else []
@@ -312,14 +324,16 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
         items = {"": source.facts()[0].value} if source.type == LIST else source.items()
         for name, item in items.items():
             target.add(source.type, name, item)
-        # Without a lifetime to pass on, it is a new collection like any other, which a concurrent EXPIRE can follow.
+        # With no TTL to inherit, the target is an ordinary new collection, to which a concurrent EXPIRE can apply.
         end = _passed_on(step, source, target)
         target.begin(end, FROM_COMMAND if end else FROM_CREATION)
     return bool(source.type)
 
 
 def _contexts(step: Step, key: Key, words: list[str]) -> object:
-    """A context is named by the client, such as `@7`. `KV.GET key @7` and `WATCH key @7` record one."""
+    """Run the commands that use contexts. The client names each context, such as `@7`; `KV.GET key @7` and `WATCH
+    key @7` record one.
+    """
     match words:
         case ["KV.GET" | "KV.RANGE" | "WATCH" as command, *names]:
             for name in names:
@@ -352,13 +366,15 @@ def _visible(key: Key) -> frozenset[Fact]:
 
 
 def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
-    """All facts that the read saw, and those of them that had not expired."""
+    """Return all facts that the read saw, and those of them that had not expired."""
     nothing: tuple[frozenset[Fact], frozenset[Fact]] = frozenset(), frozenset()
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
 
 
 def _read(step: Step, key: Key, name: str) -> frozenset[Fact]:
-    """What a context covers. It may spare what had expired, which another replica may have prolonged."""
+    """Return the facts that a context covers. It may omit expired ones, because another replica may have extended
+    their TTL.
+    """
     seen, visible = _context(step, name)
     return seen if seen == visible or not key.choose.maybe() else visible
 

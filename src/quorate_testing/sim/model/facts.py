@@ -42,7 +42,7 @@ class Moment(NamedTuple):
 NEVER: Final = Moment(inf, inf)
 LONG_AGO: Final = Moment(0, 0)
 
-# How a lifetime came about. When lifetimes are concurrent, a higher rank beats a lower one.
+# The origin of a lifetime. Among concurrent lifetimes, a higher rank beats a lower one.
 FROM_EXISTING_KEY: Final = 0
 """The lifetime comes from a write to an existing key, which keeps the key's own TTL or restarts the bucket's."""
 FROM_CREATION: Final = 1
@@ -53,17 +53,17 @@ FROM_COMMAND: Final = 2
 
 class Expiry(NamedTuple):
     since: Moment
-    """When the value that it applies to was created."""
+    """When the value that this lifetime applies to was created."""
     end: Moment
     own: bool
-    """False if it is the bucket's `ttl`, which every write restarts."""
+    """True if the key has its own TTL. False if it has the bucket's `ttl`, which every write restarts."""
     rank: int
     origin: int
     """The write that created the value."""
     saw: frozenset[int] = frozenset()
     """The writes that the key had when it got this lifetime."""
     bound: bool = False
-    """True if the lifetime cannot pass to a string with which a concurrent write has replaced the value."""
+    """True if a string that a concurrent write has put in place of the value cannot inherit this lifetime."""
 
 
 class Fact(NamedTuple):
@@ -73,7 +73,7 @@ class Fact(NamedTuple):
     name: str
     """The field or member."""
     value: Any
-    """An `int` is an increment. Otherwise a text, the elements of a list, or a `Expiry`."""
+    """An `int` is an increment. Otherwise this is a text, the elements of a list, or an `Expiry`."""
     content_type: str
     at: Moment
 
@@ -92,7 +92,9 @@ class State(NamedTuple):
 
 
 def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
-    """When a lifetime ends and no other outlasts it, everything that was written before its end is gone."""
+    """Return the facts that have not expired. If a lifetime ends and no other lasts longer, all that was written
+    before its end is gone.
+    """
     lifetimes = lifetimes_in(facts)
     strings = any(is_text(fact) for fact in facts)
     for lifetime in sorted(lifetimes, key=lambda one: one.end, reverse=True):
@@ -115,13 +117,14 @@ def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]
 
 
 def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list[Fact]:
-    # By write, not by time: the commands of one MULTI share their bounds, and the end can fall between them.
+    # Compare by write, not by time: the commands of one MULTI have the same time bounds, and the expiry can fall
+    # between them.
     times = {fact.write: fact.at for fact in facts}
     late = {write: lifetime.end.is_before(at, choose) for write, at in times.items()}
     left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
-    # As with a delete, an increment that the command had not seen may count, if its counter is used again.
+    # As with a delete, an increment that the command had not seen may still count if its counter is used again.
     counting = {_run_of(fact) for fact in left if lifetime.own} - {None}
-    # It may be older than the value, unless it can belong to an earlier generation.
+    # The increment may be older than the value, unless it can belong to an earlier generation of the key.
     is_first = not any(other.end.surely_before(lifetime.since) for other in lifetimes_in(facts))
     unseen = [
         fact
@@ -134,14 +137,14 @@ def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list
 
 
 def _run_of(fact: Fact) -> tuple[str, str] | None:
-    """The counter or the HyperLogLog that `fact` adds to."""
+    """Return the counter or the HyperLogLog that `fact` adds to."""
     if fact.type == HYPERLOGLOG:
         return fact.type, ""
     return (fact.type, fact.name) if isinstance(fact.value, int) else None
 
 
 def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Expiry | None:
-    """The one lifetime of unexpired facts: of concurrent ones, the longest."""
+    """Return the lifetime of the unexpired facts. If there are concurrent lifetimes, the longest wins."""
     lifetimes = [one for one in lifetimes_in(facts) if not one.end.surely_before(now)]
     strings = any(is_text(fact) for fact in facts)
     best = [one for one in lifetimes if not any(_surely_beats(other, one, strings) for other in lifetimes)]

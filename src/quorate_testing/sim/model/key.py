@@ -1,4 +1,4 @@
-"""One key as one command sees it: the few ways to read and change facts that all commands are made of."""
+"""One key as one command sees it, with the basic operations on facts from which all commands are built."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ class Step:
     is_transaction: bool
     """True if the command changes all its keys or none."""
     inherits: bool
-    """A value that keeps the key's lifetime must get the concurrent changes of it."""
+    """True if a value that keeps the key's lifetime must also get concurrent changes of that lifetime."""
     binds_lifetime: bool
-    """A change of the lifetime applies to the value that its reply is about."""
+    """True if a change of the lifetime applies only to the value that the command has seen."""
     is_edit: Callable[[int], bool]
     """Returns True if the write with this number keeps the key's lifetime."""
     first_of_round: int
-    """Writes with lower numbers are known to all replicas."""
+    """The number of this round's first write. All replicas have the writes with lower numbers."""
     facts: set[Fact]
     unseen: list[Fact]
     """Siblings that the command has not seen, and that may have earlier timestamps."""
@@ -71,10 +71,12 @@ class Key:
         self.choose = choose = step.choose
         self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
         self.live = self._without_expired_siblings(unexpired(self._without_stray_lifetimes(), step.now, choose))
-        # The type that was changed last comes first. It is the likely one, and a wrong guess can be costly.
+        # Try the most recently changed type first. It is the likely one, and a wrong guess makes the search expensive.
         types = list(dict.fromkeys([fact.type for fact in reversed(self.live) if fact.type != LIFETIME]))
         self.type = choose.one_of(types) if types else ""
-        """Empty if the key does not exist. If concurrent writes left several types, one hides the others."""
+        """The key's type, or empty if it does not exist. If concurrent writes left several types, one hides the
+        others.
+        """
         self.hides_another_type = len(types) > 1
         self.lifetime = lifetime_of(self.live, step.now, choose) if types else None
 
@@ -134,7 +136,7 @@ class Key:
         if step.alone:
             self._remove(expired)
         elif any(map(is_text, expired)) and any(map(is_text, self.live)) and not self.choose.maybe():
-            self._remove(filter(is_text, expired))  # They must not get the lifetime of their live siblings.
+            self._remove(filter(is_text, expired))  # Expired siblings must not get the lifetime of the live ones.
         fact = Fact(step.write, self.name, type, name, value, content_type, LONG_AGO if step.alone else step.now)
         step.facts.add(fact)
         self.live = [*self.live, fact]
@@ -146,7 +148,8 @@ class Key:
         """Remove the value, or as much of it as a context covers."""
         gone = [fact for fact in self.all if covered(fact)]
         if self._step.unseen and any(map(self._is_recent_command, gone)) and self.choose.maybe():
-            gone = [fact for fact in gone if not self._is_recent_command(fact)]  # An unseen value may have got it.
+            # A value that this command has not seen may have inherited the lifetime.
+            gone = [fact for fact in gone if not self._is_recent_command(fact)]
         self._remove(gone)
         self.lifetime = None
         self._overrule_unseen()
@@ -162,7 +165,9 @@ class Key:
         return is_change and fact.write >= self._step.first_of_round
 
     def rewrite(self, value: str, content_type: str) -> None:
-        """Replace the value of a key that exists, and keep its lifetime. A concurrent EXPIRE or PERSIST beats that."""
+        """Replace the value of an existing key, and keep its lifetime. A concurrent EXPIRE or PERSIST overrides that
+        lifetime.
+        """
         lifetime = self.lifetime
         assert lifetime is not None
         stays = [fact for fact in self.live if fact.value is lifetime and lifetime.own]
@@ -188,14 +193,16 @@ class Key:
         self.add(LIFETIME, "", Expiry(since, end, self._is_own(own_end), rank, self._step.write))
 
     def continue_generation(self, before: Expiry) -> None:
-        """The new value's lifetime also applies to the writes that are concurrent with the replacement."""
+        """Let the new value's lifetime also apply to the writes that are concurrent with the replacement."""
         if not self._step.alone and not self.choose.maybe():
             [fact] = [fact for fact in self.live if fact.type == LIFETIME and fact.write == self._step.write]
             self._remove([fact])
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
     def restart_concurrent_ttl(self) -> None:
-        """A removal in two steps is also a write to what was created between them."""
+        """Restart the bucket's `ttl` for a value that was created between the two steps of a removal, which counts
+        as a write to it.
+        """
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
             self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, FROM_EXISTING_KEY, step.write))
@@ -208,7 +215,9 @@ class Key:
         self._replace_lifetime(end, self._is_own(end), FROM_COMMAND, self._step.binds_lifetime)
 
     def changed(self) -> None:
-        """After a write to a part of the value: keep the key's own lifetime, or else restart the bucket's."""
+        """Update the lifetime after a write to a part of the value: keep the key's own TTL, or else restart the
+        bucket's.
+        """
         lifetimes = [fact for fact in self.live if fact.type == LIFETIME]
         if len(lifetimes) == len(self.live):
             self._remove(lifetimes)
@@ -225,7 +234,7 @@ class Key:
                 self._bucket_end(), False, FROM_CREATION if recent and not self._step.alone else FROM_EXISTING_KEY
             )
         elif not self._step.alone:
-            # For the case that a concurrent delete removes the lifetime, but not this write.
+            # In case a concurrent delete removes the lifetime, but not this write.
             self.add(LIFETIME, "", self.lifetime._replace(rank=FROM_EXISTING_KEY, bound=False))
 
     def _replace_lifetime(self, end: Moment, own: bool, rank: int, bound: bool = False) -> None:
@@ -233,7 +242,7 @@ class Key:
         first_write = min([fact.at for fact in self.live], default=LONG_AGO)
         ended = [one for one in lifetimes_in(self.all) if since.surely_before(one.end) and one.end <= first_write]
         if ended and not self.choose.maybe():
-            since = first_write  # The writer had missed the expiry, and started the next generation without knowing it.
+            since = first_write  # The writer had missed the expiry, so it has unknowingly recreated the key.
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
         saw = frozenset(fact.write for fact in self.live)

@@ -40,21 +40,21 @@ from quorate_testing.sim.model.facts import (
 from quorate_testing.sim.model.key import Key, Step
 
 STEPS_MAX: Final = 4_000
-"""Simulated commands without progress, after which the search restarts."""
+"""The search restarts after it has simulated this many commands without progress."""
 ATTEMPTS_MAX: Final = 60
-"""Then the search gives up on the key, which counts as a violation."""
+"""After this many attempts, the search gives up on the key, which counts as a violation."""
 COMMANDS_MAX: Final = 8
 """Maximum number of commands in one operation."""
 TIME_LIMIT_US: Final = 1_000_000
-"""A forwarded request can be on its way for this long, even if its sender has died."""
+"""A forwarded request can be in flight for this long, even if its sender has died."""
 KEEP_LATEST: Final = "KEEP-LATEST"
-"""Not a command: stands for a change of `conflicts`."""
+"""A pseudo-command that stands for a change of `conflicts`."""
 NO_TOTALS: Final = commands.Error("ERR no totals")
-"""The refusal of a context that could not carry the totals of a large collection's counters."""
+"""The error for a write whose context was too small to carry the totals of a large collection's counters."""
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _ADDITIONS: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
-"""Their coordinator may write before it has read the other replicas."""
+"""The coordinator of these commands may write before it has read the other replicas."""
 _DELETES: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
 _REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
@@ -77,29 +77,29 @@ class Operation:
     clock: Moment = field(default=Moment(0, 0))
     """The range of the nodes' clocks during the operation."""
     round: int = 0
-    """Between rounds, the cluster is healthy and all replicas become equal."""
+    """The operation's round. Between rounds, the cluster is healthy and all replicas converge."""
     conflicts: tuple[str, ...] = ("siblings",)
-    """Both kinds while the bucket changes."""
+    """The bucket's `conflicts` setting; both the old and the new one while it changes."""
     ttls_ms: dict[str, int] = field(default_factory=dict)
     region: str = ""
     overlaps: bool = True
     """False if fallbacks may have replaced replicas."""
     one_coordinator: bool = False
-    """The cluster has one region, and has had no fault."""
+    """True if the cluster has one region and has had no fault, so one node coordinates all writes of the key."""
     one_region: bool = False
-    """The cluster has one region."""
+    """True if the cluster has one region."""
     disturbed: bool = False
-    """Its round had faults, or a region joined."""
+    """True if the operation's round had faults, or a region joined during it."""
     paged: bool = False
-    """Even the smallest collections count as large."""
+    """True if even the smallest collections are stored in pages."""
     any_reply: bool = False
     """True if the operation succeeded, but its reply says nothing about this key."""
     watched: str = ""
-    """The context of the WATCH that it depends on."""
+    """The context of the WATCH that the operation depends on."""
     follows: Operation | None = None
-    """The read whose context it uses."""
+    """The read whose context the operation uses."""
     name: object = field(default_factory=object)
-    """The same for all parts of an operation."""
+    """Identifies the client's request. All parts of a split operation have the same name."""
     told: str = ""
     """A description of the operation, for reports."""
 
@@ -113,7 +113,9 @@ class Operation:
 
     @property
     def writes_first(self) -> bool:
-        """True if the operation first replaces what its coordinator holds, and then what the replicas report."""
+        """True if the operation first replaces the coordinator's own versions, and then those that the replicas
+        report.
+        """
         return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_expiry
 
     @property
@@ -143,7 +145,7 @@ class Verdict(NamedTuple):
     unexplained: Operation | None = None
     """The operation at which the longest explanation ends."""
     allowed: tuple[object, ...] = ()
-    """Some replies that it could have had."""
+    """Examples of replies that the model would have allowed for that operation."""
 
 
 def must_see(first: Operation, second: Operation) -> bool:
@@ -153,7 +155,7 @@ def must_see(first: Operation, second: Operation) -> bool:
     if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
     if first.uses_consensus and not first.known:
-        # It may take effect until another write succeeds after its time limit, or the bucket has changed.
+        # The write may take effect until another write succeeds after its time limit, or the bucket changes.
         if second.uses_consensus:
             return _replaces_all(second) and first.began_us + TIME_LIMIT_US <= second.began_us
         return first.round < second.round and "none" not in second.conflicts
@@ -182,7 +184,7 @@ def explain(history: Sequence[Operation]) -> Verdict:
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
-    # A put that is not answered yet can return after a write that replaced it: its second round writes it again.
+    # An unanswered put can reappear after a write that replaced it, because its second round writes it again.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_return(put, parts):
             rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
@@ -198,7 +200,9 @@ def explain(history: Sequence[Operation]) -> Verdict:
 
 
 def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
-    """A bucket may keep `conflicts=none` until the round of its change ends. That leaves far fewer choices."""
+    """Try first with the bucket keeping `conflicts=none` until the end of the round that changes it. That search is
+    much smaller.
+    """
     if all(one.uses_consensus or one.conflicts[0] != "none" for one in history):
         return False
     decided = [replace(one, conflicts=("none",)) if one.conflicts[0] == "none" else one for one in history]
@@ -207,7 +211,7 @@ def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
 
 def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
     name, source, target, *_ = put.commands[0]
-    # A move removes its source only afterwards. GET fails on a collection, which is written once.
+    # A move removes its source only afterwards. GET fails on a collection, which is written in one step.
     copy = (("COPY", source, target, "REPLACE"), ("GET", source))
     first = replace(put, commands=copy if name in ("COPY", "RENAME") else put.commands, any_reply=True, name=object())
     return first, replace(put, follows=first)
@@ -241,7 +245,7 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _may_differ(read: Operation, write: Operation, history: Sequence[Operation]) -> bool:
-    """True if the coordinator of `write` may hold another version than `read` saw."""
+    """True if the coordinator of `write` may hold a different version from the one that `read` saw."""
     others = [one for one in history if one is not write and one.commands[0][0] not in READS]
     return write.disturbed or any(_may_see(one, write) and not must_see(one, read) for one in others)
 
@@ -259,13 +263,14 @@ def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _replaces_what_it_read(write: Operation) -> bool:
-    """True for a DEL or a change of the lifetime that found a value."""
+    """True for a DEL or a TTL change that found a value."""
     has_found = any(reply == 1 or isinstance(reply, str) for reply in write.replies or ())
     return has_found and write.commands[0][0] in ("DEL", *_LIFETIME_COMMANDS)
 
 
 def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
-    """In an always-writable bucket, other writes can come between the two steps of some commands.
+    """Split an operation into its steps. In an always-writable bucket, other writes can come between the two steps of
+    some commands.
 
     An increment writes, and then replies with the sum of its replicas.
     """
@@ -284,10 +289,10 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
 
 
 def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
-    """Must the value that `operation` writes get the concurrent changes of the lifetime that it keeps?
+    """True if the value that `operation` writes must get concurrent changes of the lifetime that it keeps.
 
-    Not if a concurrent write replaces the key, which may take such a change with it. And of two concurrent changes of a
-    string's lifetime, either may win.
+    That is false if a concurrent write replaces the key, because it may remove such a change too. And of two concurrent
+    changes of a string's lifetime, either may win.
     """
     if not operation.keeps_expiry or "none" in operation.conflicts:
         return False
@@ -299,7 +304,7 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
 
 
 def _is_enough_for(operation: Operation, view: State) -> bool:
-    """True if fallbacks that know only `view` may answer `operation`."""
+    """True if fallbacks that hold only the writes in `view` may answer `operation`."""
     name, _, *members = operation.commands[0]
     if name in _REMOVALS:
         return any(fact.name == members[0] for fact in view.facts)
@@ -311,7 +316,7 @@ class _SearchLimitReached(Exception):
 
 
 _Recent = tuple[tuple[int, State], ...]
-"""Operations that some later ones need not see, each with the state that it left."""
+"""The operations that later ones may have missed, each with the state that it left."""
 
 
 class _Search:
@@ -320,11 +325,14 @@ class _Search:
     def __init__(
         self, history: Sequence[Operation], all_stages: bool = False, forgets: bool = False, least_first: bool = False
     ) -> None:
-        """`all_stages`: a first step may also remove only some of the writes that are concurrent with it.
+        """With `all_stages`, the first step of a write may also remove only some of the writes that are concurrent with
+        it.
 
-        `forgets`: a key that has surely expired leaves nothing behind. That allows less, and leaves far fewer choices.
+        With `forgets`, a key that has certainly expired leaves no facts. That is stricter, and makes the search much
+        smaller.
 
-        `least_first`: guess that an operation has seen only what it must, as across regions. That allows the same.
+        With `least_first`, first guess that an operation has seen only what it must, as is common across regions. This
+        changes only the order of the search.
         """
         self._forgets = forgets
         self._least_first = least_first
@@ -354,7 +362,9 @@ class _Search:
         self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
-        """One bad guess can cost more than many fresh starts, so the search restarts. Dead ends stay known."""
+        """Run the search. One bad guess can cost more than many fresh starts, so it restarts, and remembers its dead
+        ends.
+        """
         for attempt in range(ATTEMPTS_MAX):
             self._steps = self._reached = 0
             try:
@@ -364,7 +374,8 @@ class _Search:
             except _SearchLimitReached:
                 stuck = self._history[self._furthest[1]].round
                 rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
-                # The bad guess may be older: a copy of one of several values can go unread for many rounds.
+                # The bad guess may be in an earlier round: a copy of one of several values can stay unread for many
+                # rounds.
                 for round in sorted(rounds)[-3 - attempt // 5 :]:
                     self._restarts[round] = self._restarts.get(round, 0) + 1
         else:
@@ -375,10 +386,10 @@ class _Search:
         return Verdict(True, self._history[number], tuple(allowed.values()))
 
     def _extend(self, done: int, common: State, recent: _Recent, serial_round: int | None = None) -> bool:
-        """Can the rest be explained? `common` is the state that all remaining operations see.
+        """True if the remaining operations can be explained. `common` is the state that all of them see.
 
-        In `serial_round`, each write sees all that it can. There are few such explanations, so a round in which the
-        search has been stuck gets them first, in every order.
+        In `serial_round`, each write sees all that it can. Such explanations are few, so they are tried first, in every
+        order, for a round in which the search has been stuck.
         """
         common, recent = self._fold(done, common, recent)
         while (with_reads := self._with_reads(done, common, recent)) != done:
@@ -404,7 +415,7 @@ class _Search:
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
             if serial:  # The bad guess may be a choice within a command, too.
                 states = list(states)
-                # With the seed of `_moves`, the same order of writes would always get the same choice.
+                # Without a new seed, the same order of writes would always get the same choice.
                 Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
             for state in states:
                 stages = () if state is None else self._stages(number, state, common, recent)
@@ -416,7 +427,9 @@ class _Search:
         return False
 
     def _moves(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
-        """The writes that can come next, and whether they happen. After a restart, in another order."""
+        """Return the writes that can come next, each with whether it takes effect. Their order changes after a
+        restart.
+        """
         if any(self._is_hopeless(number, done) for number in ready):
             return []
         writes = [number for number in ready if self._writes >> number & 1]
@@ -430,8 +443,9 @@ class _Search:
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
-        """A write that learns of others from the replicas replaces them in a second step. Until it is answered, others
-        can see the first step alone. Its coordinator may have missed any write of this round, even an acknowledged one.
+        """Return the intermediate states of a write. It replaces the versions that it learns of from the replicas in a
+        second step. Until it is answered, other operations can see the first step alone. Its coordinator may have
+        missed any write of this round, even an acknowledged one.
         """
         operation = self._history[number]
         removed = state.removed - common.removed
@@ -439,7 +453,7 @@ class _Search:
             return (state,)
         added = frozenset(fact for fact in state.facts if fact.write // COMMANDS_MAX == number)
         known = removed & common.facts
-        # A write with a context passes on only what that covers, not the other writes that came before it.
+        # A write with a context carries only the writes that the context covers, not all earlier ones.
         is_whole = known == removed and not (self._all_stages and "CTX" in operation.commands[0])
         stages = (state,) if is_whole else (State(added, known), state)
         first_of_round = self._first_of_round[operation.round] * COMMANDS_MAX
@@ -483,7 +497,7 @@ class _Search:
         return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
 
     def _with_reads(self, done: int, common: State, recent: _Recent) -> int:
-        """A read changes nothing, so it can be placed as soon as it is explained."""
+        """Add the reads that can be explained now. A read changes nothing, so it can be placed as early as possible."""
         tried = self._writes
         while reads := [i for i in self._ready(done) if not tried >> i & 1]:
             tried |= _mask(reads)
@@ -506,7 +520,7 @@ class _Search:
         return State(without_expired_keys(common.facts, min(clocks, default=NEVER))), ()
 
     def _explanations(self, number: int, common: State, recent: _Recent, serial: bool = False) -> Iterator[State]:
-        """The states that an operation can leave if it replies as it did."""
+        """Yield the states that an operation can leave, given the reply that it had."""
         operation = self._history[number]
         found = set()
         for replies, state in self._outcomes(number, common, recent, serial):
@@ -530,7 +544,7 @@ class _Search:
             yield from all_outcomes(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
 
     def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
-        """What an operation may have seen, usually the most first."""
+        """Yield the sets of writes that an operation may have seen, usually the largest first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
         required |= self._take_turns if operation.takes_turns else 0
@@ -538,7 +552,7 @@ class _Search:
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
         optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
-        # Fallbacks know nothing of earlier rounds. They cannot report that a key is missing, and remove only the
+        # Fallbacks have no data from earlier rounds. They cannot report that a key is missing, and remove only the
         # members that they hold.
         blind = not operation.overlaps and operation.commands[0][0] not in _DELETES
         tried = set()

@@ -1,4 +1,4 @@
-"""Planted bugs in the data model. Each brings back a fault that a release had, and the mixed workload must find it."""
+"""Planted bugs in the data model. Each reintroduces a bug that a release had, and the mixed workload must find it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted bugs in the rules that choose a group's leader, and that let a majority go on after a restart."""
+"""Planted bugs in the rules that choose a group's leader, and that let a majority continue after a restart."""
 
 from __future__ import annotations
 

@@ -26,15 +26,15 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CONTENTION, FORCE
 
 _options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))
-"""Five nodes form several groups, so most transactions use intents."""
+"""Return options with five nodes. They form several groups, so most transactions use intents."""
 NO_OTHER_FAULTS: Final = _options(seconds=0.5, faults=())
 TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 KILLED: Final = _options(seconds=2, faults=("kill",))
 PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
 STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
-"""Coordinators get no answers, so their intents stay while other transactions use the keys."""
+"""Options in which coordinators get no answers, so their intents stay while other transactions use the keys."""
 BACKED_UP: Final = _options(seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP))
-"""Keys with different replicas are copied at different moments."""
+"""Options with backups, which copy keys with different replicas at different moments."""
 FORCED: Final = _options(seconds=0.1, faults=(), features=(BANK, FORCE))
 WITH_BLACKOUTS: Final = _options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
 WHY: Final = "only this workload has transactions"

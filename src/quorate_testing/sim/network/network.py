@@ -68,7 +68,7 @@ class Network:
             self._pending_dials[pair] = False
         self._members.append(member)
 
-    # Processes come and go.
+    # Starting and ending processes.
 
     def transport(self, member: int, process: Process, clock: MachineClock) -> SimTransport:
         """Return the transport for a new process of `member`. Its previous process must have ended."""

@@ -184,7 +184,8 @@ class Observer:
 
 
 def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
-    """Return the clock that the coordinator of `dot` certainly knew: all that its first record covers but lacks.
+    """Return the clock that the coordinator of `dot` certainly had: the events that its first record covers but does
+    not contain.
 
     The disk's previous state is too old, because events from the same turn are in the same batch. Siblings beside `dot`
     may have arrived after it.

@@ -167,8 +167,9 @@ class Rings:
         return list(found)
 
     def targets(self, home: int, stored_key: bytes, region: str) -> list[list[int]]:
-        """The members that a hint for `home`, held in `region`, must reach: the replica itself, or else the other
-        replicas of its region. Any one of the lists is enough. Every recent ring contributes its own."""
+        """Return the members that must receive a hint for the replica `home`, held in `region`: that replica, or
+        else the other replicas of its region. Any one of the lists is enough. Every recent ring contributes its own.
+        """
         found: list[list[int]] = []
         for known in self.recent():
             regions = known.replicas_by_region(stored_key, region)

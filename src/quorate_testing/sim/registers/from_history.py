@@ -3,7 +3,7 @@
 This is a measurement, not a check. Always-writable keys are not linearizable, for two reasons. A strict read may see an
 unacknowledged write on one replica, and the next read may miss it on two others (SOSP 2007, §4.5, has no write-back
 phase, unlike ABD registers). And last-write-wins orders puts by their coordinators' clocks, so a slow clock can lose an
-acknowledged put to an earlier one. A code change that lowers the figure deserves a look.
+acknowledged put to an earlier one. A code change that lowers the figure should be investigated.
 
 A key counts as a register if its bucket is strict and last-write-wins, and the key was never collected. Its operations
 are:

@@ -72,7 +72,7 @@ class OperatorLog:
         self._beginnings = dict(beginnings or {})
         self.orders: list[Order] = []
         self.observations: list[tuple[str, Operation]] = []
-        """(register, a read of it, or the end of a plan)."""
+        """Each observation is (register, a read of it or the end of a plan)."""
         self._retried_orders: dict[int, bool] = {}
         self._newest_us = 0
         self._plan: str | None = None

@@ -65,7 +65,7 @@ class _ObservedValues:
     def __init__(self, operations: Sequence[Operation]) -> None:
         expected = {one.expected: True for one in operations if one.kind == CAS}
         self._all = any(one.kind == CAS and one.outcome == OK and not one.swapped for one in operations)
-        """A compare-and-set that failed may have noticed any value."""
+        """True if every value counts as observed, because a failed compare-and-set may depend on any value."""
         self._something = SOMETHING in expected
         self._values: dict[Value, bool] = {one.value: True for one in operations if one.kind == READ}
         self._values.update(expected)

@@ -1,8 +1,8 @@
 """Checks a register with unique writes for linearizability in O(n log n) (Gibbons and Korach, SIAM J. Comput. 1997).
 
 If no value is written twice, a read tells which write it has seen, so the operations fall into *clusters*: a write and
-all reads of its value. In a linear order each cluster is one unbroken run, the write first. All that matters of a
-cluster is its *zone*, between the earliest completion and the latest invocation among its operations:
+all reads of its value. In a linear order each cluster is one unbroken run, the write first. Only one property of a
+cluster matters, its *zone*, between the earliest completion and the latest invocation among its operations:
 
 - The zone is *forward* if some operation has completed (at f) before another was invoked (at s): f < s. The register
   surely holds the value from f to s, so no other cluster has any operation there.
@@ -17,18 +17,18 @@ So a history is linearizable if and only if
 1. every value that was read had been written, by a write that was invoked before the read completed;
 2. no two forward zones overlap;
 3. no backward zone lies within a forward one.
-That this is enough: order the forward zones by time, and give each backward cluster a moment of its zone that lies in
-no forward zone. It has one: zones that do not overlap leave their ends free, and 3 leaves it an end at least. All
+Proof that this suffices: order the forward zones by time, and give each backward cluster a moment of its zone that lies
+in no forward zone. Such a moment exists, because of conditions 2 and 3. All
 comparisons are strict, since operations that meet in one moment may happen in either order there.
 
-The value None in the beginning is a cluster whose write completed before everything.
+The initial value None is a cluster whose write completed before all other operations.
 
-What is unknown: a write whose outcome nobody knows, and whose value was read, has happened; its end is open, which
-leaves the zone to what its reads say. One that nobody has read is left out: if an order exists with it, the order
-without it is as good, since nothing depends on it. (A compare-and-set would, and is not for this judge.)
+A write with an unknown outcome has taken effect if its value was read. Its end is open, so its reads alone define its
+zone. If it was never read, it is left out, because no other operation depends on it. (A compare-and-set could, but this
+algorithm does not support those.)
 
 Rejected: the search (`search.py`) for all histories. It is exponential, and a hot key of a run has thousands of
-operations; here it is the twin that the tests compare with.
+operations; the tests use it as a reference.
 """
 
 from __future__ import annotations
@@ -58,22 +58,22 @@ INITIAL_WRITE = Operation(WRITE, "nothing yet", LONG_AGO_US, LONG_AGO_US, name="
 
 
 class Zone(msgspec.Struct, frozen=True):
-    """One cluster's zone, with the two operations that make it."""
+    """One cluster's zone, with the two operations that bound it."""
 
     value: Value
     earliest: Operation
-    """The first to complete."""
+    """The operation that completed first."""
     latest: Operation
-    """The last to be invoked."""
+    """The operation that was invoked last."""
 
     @property
     def completed_us(self) -> int:
-        """The earliest completion: f."""
+        """The earliest completion (f in the module's docstring)."""
         return self.earliest.ends_us
 
     @property
     def invoked_us(self) -> int:
-        """The latest invocation: s."""
+        """The latest invocation (s in the module's docstring)."""
         return self.latest.invoked_us
 
     @property
@@ -88,8 +88,9 @@ class Zone(msgspec.Struct, frozen=True):
 
 
 def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
-    """Check reads and unique writes for linearizability. The verdict is undecided if a value was written twice, or if
-    there is a compare-and-set. Raises `ValueError` as `checked` does."""
+    """Check reads and unique writes for linearizability. The verdict is undecided if a value was written twice, or
+    if there is a compare-and-set. Raises `ValueError` as `constraining_operations` does.
+    """
     said = constraining_operations(operations)
     writes: dict[Value, Operation] = {None: INITIAL_WRITE}
     reads: dict[Value, list[Operation]] = {}

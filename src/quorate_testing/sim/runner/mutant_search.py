@@ -1,7 +1,7 @@
 """Counts the seeds that the checks need to find a mutant.
 
 One count depends on luck, so the search can start from several distant seeds and report the median. Only the checks
-that the mutant names count. A bug that fails other checks is not understood.
+that the mutant names count. If only other checks fail, the bug does not act as its description claims.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class SearchResult(msgspec.Struct, frozen=True):
 
     name: str
     caught_at: int | None
-    """The number of seeds that were needed, from 1; None: it was not caught."""
+    """The number of seeds that were needed, from 1. None if the mutant was not found."""
     check: str
     message: str
     """The message of the first violation that counts. Empty if the mutant was not found."""
@@ -81,7 +81,9 @@ def search_ranges(
 
 
 def median_seeds(hunts: Sequence[SearchResult]) -> float | None:
-    """Return the median number of seeds needed. Failed searches rank highest, and None means that the median is one."""
+    """Return the median number of seeds needed. Failed searches rank highest, and the result is None if the median
+    search failed.
+    """
     needed = [float("inf") if one.caught_at is None else float(one.caught_at) for one in hunts]
     median = statistics.median(needed)
     return None if median == float("inf") else median

@@ -78,7 +78,7 @@ class Summary(msgspec.Struct, kw_only=True):
     reached: dict[str, Count] = {}
     states: dict[str, Count] = {}
     pairs: dict[str, Count] = {}
-    """Pairs of features that met on one key."""
+    """For each pair of features, the number of keys that used both."""
     unreached: list[str] = []
     """Expected states that no run was in, if the batch was long and had every kind of fault."""
     nodes: dict[int, int] = {}

@@ -17,7 +17,9 @@ def name_of(item: Document) -> str:
 
 
 class StreamCopy:
-    """Each record must continue from the one before it for its item, so none is missing, repeated or out of order."""
+    """A copy of a table, built from its stream. Each record must continue from the previous one of its item, which
+    shows that none is missing, repeated or out of order.
+    """
 
     def __init__(self, sdk: Sdk, table: Table, arn: str, shards: list[str]) -> None:
         self._sdk = sdk

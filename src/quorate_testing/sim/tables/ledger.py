@@ -1,4 +1,4 @@
-"""What clients do to one table, and what must hold.
+"""The clients' operations on one DynamoDB table, and the checks of their results.
 
 | check | meaning |
 |---|---|
@@ -72,7 +72,7 @@ class Ledger:
         self._feed = FeedCopy(link, table, BUCKET)
 
     async def create(self, rng: SeededRng) -> bool:
-        """True if the table exists. The caller turns its change feed on."""
+        """Create the table, and return True if it now exists. The caller turns its change feed on."""
         request: Document = {"TableName": NAME, "AttributeDefinitions": _DEFINITIONS, "KeySchema": _schema("pk", "sk")}
         request |= _units(self._shards) | {"LocalSecondaryIndexes": [_index("local")]}
         request["GlobalSecondaryIndexes"] = [_index("by_group") | _units(1)]
@@ -159,12 +159,16 @@ class Ledger:
                 await self._sdk.call(rng, "DescribeTable", named)
 
     async def follow(self, rng: SeededRng) -> bool:
-        """Read on in the stream and the feed, in one caller at a time. True if neither had more."""
+        """Read the next pages of the stream and the feed, for one caller at a time. Returns True if neither has
+        more.
+        """
         has_all = self._stream is None or await self._stream.read(rng)
         return await self._feed.read(rng) and has_all
 
     async def audit(self, rng: SeededRng) -> bool:
-        """Compare everything with a scan. False: a read has failed, or an abandoned attempt has changed the table."""
+        """Compare all indexes and copies with a scan. Returns False if a read failed, or an abandoned attempt
+        changed the table.
+        """
         scanned = await self._scan(rng)
         if scanned is None or not await self.follow(rng):
             return False

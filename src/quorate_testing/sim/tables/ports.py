@@ -74,7 +74,7 @@ class TablePorts:
             try:
                 page = await feeds.changes(session, node, bucket, cursor, limit)
             except Failed as error:
-                if "too old" not in error.failure.message:  # That happens after a node's clock has jumped.
+                if "too old" not in error.failure.message:  # This can happen after a node's clock has jumped.
                     raise
                 return FeedPage([], "", more=True)
             values = [(change.key, [one.value for one in change.result.siblings]) for change in page.changes]
@@ -86,13 +86,15 @@ class TablePorts:
         await steps.Wait[None](lambda resume: self._after(delay_ms, resume))
 
     async def perform(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
-        """Run an operation of the data layer at any node. None: it has failed."""
+        """Run an operation of the data layer at any node. Returns None if it fails."""
         return await self._perform_at(self._any_node(rng), rng, what, operation)
 
     async def result_at_all_members(
         self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]
     ) -> T | None:
-        """The result of an operation at every member. None: one has failed, or they differ."""
+        """Run an operation at every member, and return their common result. Returns None if one fails, or the
+        results differ.
+        """
         members = [number for number in self._ready_nodes() if number in self._cluster.awaited()] or [0]
         results = [await self._perform_at(number, rng, what, operation) for number in members]
         return results[0] if all(result == results[0] for result in results) else None

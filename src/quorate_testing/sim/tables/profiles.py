@@ -58,7 +58,7 @@ class Profiles:
 
 
 async def _read_all(session: Session, node: Node) -> tuple[Values, dict[str, list[bytes]]]:
-    """The values by a listing, and the keys of each city by the index."""
+    """Return the values from a listing, and the keys of each city from the index."""
     values: Values = {}
     hits: dict[str, list[bytes]] = {city: [] for city in CITIES}
     cursor = None

@@ -65,7 +65,7 @@ class TableLoad(Bursts):
         return super().workload_data()._replace(register_names=_StoredNames(self._cluster))
 
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        """Each request of the turn chooses its own node."""
+        """Run one client's turn. Each of its requests chooses its own node."""
         game = self.profiles if rng.chance(PROFILE_SHARE) else self.ledger
         self.begin(game.take_turn(SeededRng(rng.below(1 << 31))), done)
 

@@ -23,12 +23,12 @@ class FeedPage(NamedTuple):
     values: list[tuple[bytes, list[bytes]]]
     """Each key, with the values of its siblings."""
     cursor: str
-    """Empty: the reader's cursor is too old, so it must start again."""
+    """Where to continue. Empty if the reader's cursor is too old, so that it must start again."""
     more: bool
 
 
 class Link(Protocol):
-    """Each call goes to any node. None: it has failed, or no reply has come in time."""
+    """Sends each call to any node. A call returns None if it fails or times out."""
 
     async def post(self, rng: SeededRng, headers: Mapping[str, str], request: Document) -> Document | None: ...
 
@@ -43,7 +43,9 @@ class Sdk:
         self._table = table
 
     async def call(self, rng: SeededRng, operation: str, request: Document, expected: str = "") -> Answer:
-        """Any lasting error other than `expected` is a violation. A failed answer has the error's type as its value."""
+        """Send a request with retries. A permanent error other than `expected` is a violation. A failed answer's
+        value is the error's type.
+        """
         target = f"DynamoDB{'Streams' * (operation in _STREAM_OPERATIONS)}_20120810.{operation}"
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": str(next(self._table.numbers))}
         answer = Answer(FAILED)

@@ -1,7 +1,7 @@
 """Clients that append unique numbers to lists and strings, and read them. `serializability.py` judges the history.
 
 They use a few keys at a time, and move on to new ones. So reads stay short, many keys are absent when a transaction
-first meets them, and what a dead coordinator leaves on an old key has to be cleared without a client.
+first uses them, and the nodes must clear a dead coordinator's intents on old keys without a client's help.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ANOMALIES_SHOWN: Final = 3
 AUDITED_TOGETHER: Final = 16
 
 Plan = Sequence[tuple[str, int]]
-"""(key, the element to append, or 0 to read)"""
+"""The steps of a transaction: (key, the element to append or 0 for a read)."""
 
 
 class Appends:
@@ -109,7 +109,9 @@ class Appends:
 
 
 def _for_backup(transaction: Transaction, began_us: int) -> Transaction:
-    """A backup has all that was acknowledged before it began, and all or nothing of each other transaction."""
+    """Adapt the history to a backup, which has every write acknowledged before it began, and all or nothing of each
+    other transaction.
+    """
     if transaction.outcome in (OK, FAILED) and transaction.ended_us < began_us:
         return transaction
     appends = [Append(step.key, step.element) for step in transaction.steps if isinstance(step, Append)]
@@ -117,7 +119,7 @@ def _for_backup(transaction: Transaction, began_us: int) -> Transaction:
 
 
 def after_blackout(history: Sequence[Transaction], blackout_us: int) -> list[Transaction]:
-    """What must still hold of a history that ends with a read of each key.
+    """Return the part of a history that must still hold after a blackout. The history must end with a read of each key.
 
     A transaction that wrote one key before the blackout may be lost, even if it was read. One that wrote several keys
     must stay, and so must all that it has read.

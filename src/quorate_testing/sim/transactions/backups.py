@@ -22,7 +22,7 @@ from quorate_testing.sim.cluster.cluster import Cluster, Machine
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance
 
 COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
-"""How far apart the nodes may make their copies."""
+"""Possible intervals between the moments at which the nodes make their copies."""
 DRAIN_LIMIT_MS: Final = 1_200
 Step = Callable[[int, Callable[[object], None]], None]
 
@@ -43,7 +43,7 @@ class Backup(NamedTuple):
 
 
 class BackupRun:
-    """One attempt. `backup` stays None if the command would have reported that writes may be missing."""
+    """One attempt at a backup. `backup` stays None if the command would have reported that writes may be missing."""
 
     def __init__(self, scene: FaultContext, act: FaultInstance) -> None:
         self._fault_context = scene
@@ -101,7 +101,7 @@ class BackupRun:
         self._stage(seal, spread_ms, lambda: self._stage(end, 1.0, self._finish))
 
     def _stage(self, step: Step, spread_ms: float, then: Callable[[], None]) -> None:
-        """Run `step` on each node at a random moment. Go on when all have answered, or without those that are late."""
+        """Run `step` on each node at a random moment. Continue when all have answered, or after a timeout."""
         awaited = set(self._nodes)
 
         def go_on() -> None:
@@ -148,7 +148,7 @@ class BackupRun:
 
 
 def _can_copy(cluster: Cluster, machine: Machine) -> bool:
-    """The copy of a disk that has lost or damaged records does not count."""
+    """False if the node's disk has lost or damaged records, so that its copy does not count."""
     running = machine.process is not None and machine.process.paused_until_us <= cluster.loop.now_us
     whole = not machine.votes_lost and not machine.damaged
     return running and whole and machine.ready and machine.node is not None and machine.node.view.serves

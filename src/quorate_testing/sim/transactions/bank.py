@@ -1,6 +1,6 @@
 """A bank: clients move money between accounts in every way that the store offers, and each read must show the total.
 
-An empty account is deleted, so transactions also meet absent keys and tombstones.
+An empty account is deleted, so transactions also encounter absent keys and tombstones.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Cuts the power of a majority of the nodes, or of all, while transactions are under way.
 
-Each disk loses its own share of what it has not synced. With `durability=os`, that takes acknowledged writes of single
-keys, as documented. Only this workload can judge that; the others use `faults/hosts.py`.
+Each disk loses a different share of its unsynced writes. With `durability=os`, those include acknowledged writes of
+single keys, as documented. Only this workload can check that; the others use `faults/hosts.py`.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ PAUSE_MS: Final = 400.0
 DELAYS_MS: Final = (2.0, 10.0, 50.0, 500.0)
 """Mean times from the arrival of a transaction to the blackout."""
 SPREADS_MS: Final = (0.0, 0.0, 5.0)
-"""How far apart the machines may stop."""
+"""Possible intervals between the moments at which the machines stop."""
 LOSSES: Final = ("all", "all", "some", "none")
-"""How much of its unsynced writes a disk loses."""
+"""Possible shares of its unsynced writes that a disk loses."""
 POLL_INTERVAL_MS: Final = 0.2
 POLLS_MAX: Final = 100
 ABSENCES_MS: Final = (20.0, 500.0)
@@ -38,12 +38,12 @@ class Blackouts:
         self._table = table
         self._names_given = 0
         self._next: FaultInstance | None = None
-        """None until the cluster has recovered from the last blackout."""
+        """The next blackout. None until the cluster has recovered from the last one."""
         self._next_us = 0
         self._is_aiming = False
 
     def on_transaction(self) -> None:
-        """A request on several keys is about to reach a node."""
+        """Called just before a request on several keys reaches a node."""
         loop, fault = self._cluster.loop, self._next
         if self._is_aiming or loop.now_us < self._next_us or not self._can_cut_power():
             return

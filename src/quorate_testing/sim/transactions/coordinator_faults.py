@@ -39,7 +39,7 @@ class CoordinatorFaults:
         self.on_struck_after_commit: Callable[[FaultInstance], None] = lambda fault: None
 
     def on_transaction(self, number: int) -> None:
-        """A request is about to reach node `number`."""
+        """Called just before a request reaches node `number`."""
         cluster = self._fault_context.cluster
         process = cluster.machines[number].process
         if (

@@ -1,4 +1,4 @@
-"""How a client talks to a node without doing IO: it yields pipelines, and its driver sends back the replies."""
+"""Lets clients talk to a node without doing IO: a client yields pipelines, and its driver sends back the replies."""
 
 from __future__ import annotations
 
@@ -30,9 +30,11 @@ for i, command in ipairs(ARGV) do
   replies[i] = redis.call(words[1], KEYS[tonumber(words[2])], unpack(words, 3))
 end
 return replies"""
-"""Runs each argument as a command on one key, which is given by its place in KEYS."""
+"""A Lua script that runs each argument as a command on one key, which is given by its index in KEYS."""
 PUBLISHING_SCRIPT: Final = SCRIPT.replace("return replies", "redis.call('PUBLISH', 'done', '') return replies")
-"""A leader declines this script at its end. The client's node then runs it, and commits in one round if it can."""
+"""A script that publishes at its end, so the leader declines it. The client's node then runs it, and commits in one
+round if it can.
+"""
 
 
 class Answer(NamedTuple):
@@ -75,8 +77,9 @@ class Table:
         self.violations: list[Violation] = []
 
     def must_stay(self, began_us: int, ended_us: int) -> bool:
-        """True if an acknowledged write of one key must be there now. A backup lacks later ones, and a blackout may
-        take earlier ones."""
+        """True if an acknowledged write of one key must be present now. A backup lacks later writes, and a blackout
+        may lose earlier ones.
+        """
         return began_us > self.blackout_us and (self.backup_began_us is None or ended_us < self.backup_began_us)
 
     def count(self, what: str) -> None:
@@ -131,12 +134,12 @@ class Table:
 
 
 def spread(name: str, count: int) -> list[str]:
-    """Keys in different slots of both buckets."""
+    """Return keys in different slots of both buckets."""
     return [f"{BUCKETS[number % 2]}:{name}{number}" for number in range(count)]
 
 
 def in_buckets(pipeline: Sequence[Words], suffix: str) -> Sequence[Words]:
-    """The same commands for the buckets whose names end in `suffix`, where a backup was restored."""
+    """Rewrite the commands for the buckets whose names end in `suffix`, into which a backup was restored."""
     if not suffix:
         return pipeline
     prefixes = tuple(f"{bucket}:" for bucket in BUCKETS)

@@ -54,7 +54,9 @@ def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
 
 
 def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
-    """Most intents are resolved before a checkpoint applies them, so they are only ever in a group's tail."""
+    """Return one member's unfinished transactions. Most intents are resolved before a checkpoint, so they appear
+    only in a group's log.
+    """
     latest: dict[bytes, Pending | None] = dict(node.storage.registers.open)
     for tail in node.storage.tails.busy:
         latest.update({key: pending_in(body) for key, body in tail.recent.items()})

@@ -39,7 +39,7 @@ class Tokens:
         return table.command("SMOVE", source, target, rng.choice(TOKENS))
 
     def _rename(self, source: str, target: str) -> Dialogue[None]:
-        """`RENAMENX` fails if its source is absent."""
+        """Move tokens with `RENAMENX`, which fails if its source is absent."""
         table = self._table
         if (yield from table.command("WATCH", source)).ok and (yield from table.command("EXISTS", source)).value:
             yield from table.multi([("RENAMENX", source, target)])

@@ -118,7 +118,7 @@ class Phases(ABC, Generic[L]):
 
     @abstractmethod
     def _schedule(self) -> None:
-        """Plan what an operator does during the faults."""
+        """Schedule the operator's actions during the faults."""
 
     @abstractmethod
     def _heal(self) -> None: ...

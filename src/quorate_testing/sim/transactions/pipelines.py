@@ -18,7 +18,7 @@ LENGTH: Final = 4
 READ_TIMES: Final = 4
 INCREMENT: Final = "return redis.call('INCR', KEYS[1])"
 DECLINED_INCREMENT: Final = "redis.call('PUBSUB', 'NUMPAT') " + INCREMENT
-"""A leader cannot ask other nodes, so this runs on the client's node."""
+"""A script that the leader must decline, because it needs other nodes. It runs on the client's node instead."""
 
 
 @dataclass

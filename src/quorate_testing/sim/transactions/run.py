@@ -67,7 +67,8 @@ class TransactionSimulation(Phases[Load]):
 
     def _schedule_backups(self) -> None:
         seconds = self.options.seconds
-        if BACKUP in self.options.features:  # Few backups at random times meet the intents of a committed transaction.
+        # A backup at a random time rarely finds the intents of a committed transaction.
+        if BACKUP in self.options.features:
             self._deaths.on_struck_after_commit = lambda act: self._backups.append(BackupRun(self._faults.scene, act))
         for number in range(1, 1 + max(1, int(seconds / BACKUP_INTERVAL_S))):
             at_ms = 1000 * min(seconds, BACKUP_INTERVAL_S) * (number - self._rng.random())
@@ -109,18 +110,21 @@ class TransactionSimulation(Phases[Load]):
         self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
 
     def _run_checks(self) -> None:
-        if self._rng.chance(0.5):  # No read helps the nodes to finish what the faults have left.
+        # The nodes must finish the interrupted transactions themselves, without any read that triggers it.
+        if self._rng.chance(0.5):
             self._check_leftovers()
         self._audit(self.load.table)
         backups = [run.backup for run in self._backups if run.backup is not None]
-        if backups:  # Preferably one that has caught a transaction half-way.
+        if backups:  # Prefer a backup that contains a half-finished transaction.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
         if self._has_feature(FORCE):
             self._lose_all_but_one()
 
     def _lose_all_but_one(self) -> None:
-        """One member misses the first transaction of new buckets, gets some of its effects, and is then left alone."""
+        """Let one member miss the first transaction of new buckets and receive only some of its effects. Then lose
+        all other members.
+        """
         cluster, rng, keys = self.cluster, self._rng, spread("late", 6)
         self._create_buckets(LAST)
         survivor, *lost = rng.sample(cluster.awaited(), len(cluster.awaited()))

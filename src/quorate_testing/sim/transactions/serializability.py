@@ -57,7 +57,7 @@ class Anomaly(NamedTuple):
 
 @dataclass
 class _List:
-    """What the history shows of one key. Transactions are given by their place in the history."""
+    """The history of one key. Transactions are identified by their index in the history."""
 
     order: tuple[int, ...] = ()
     """The longest read."""
@@ -68,7 +68,7 @@ class _List:
 
 
 def anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
-    """Empty if `history` is strictly serializable."""
+    """Return the anomalies in `history`. Empty if it is strictly serializable."""
     committed = _committed(history)
     lists: dict[str, _List] = {}
     found: list[Anomaly] = []
@@ -100,7 +100,9 @@ def _committed(history: Sequence[Transaction]) -> dict[int, None]:
 
 
 def _follow(place: int, transaction: Transaction, lists: dict[str, _List]) -> Iterator[Anomaly]:
-    """Check the steps of one transaction against each other and the longest reads, and note what it saw of others."""
+    """Check the steps of one transaction against each other and the longest reads, and record which writes of other
+    transactions it saw.
+    """
     own: dict[str, tuple[int, ...]] = {}
     for step in transaction.steps:
         known, appended = lists[step.key], own.get(step.key, ())
@@ -161,7 +163,7 @@ def _graph(history: Sequence[Transaction], committed: dict[int, None], lists: di
             for writer in writers[len(elements) : len(elements) + 1] or unseen:
                 edge(reader, writer, f"read {key} without the write of")
 
-    # A chain of moments needs two edges for each transaction, not one for each pair.
+    # Linking through points in time needs two edges for each transaction, instead of one for each pair.
     ends = sorted((history[place].ended_us, place) for place in committed if history[place].outcome == OK)
     for rank, (_, place) in enumerate(ends, 1):
         edge(place, -rank, REAL_TIME)

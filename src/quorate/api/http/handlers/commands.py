@@ -47,7 +47,7 @@ class RepliesDocument(msgspec.Struct, frozen=True):
 
 
 class _Collector(asyncio.Transport):
-    """A transport that keeps the start of what the Redis server writes."""
+    """A fake transport that collects the Redis server's replies, up to a size limit."""
 
     def __init__(self, peer: Any) -> None:
         super().__init__({"peername": peer})
@@ -67,7 +67,7 @@ class _Collector(asyncio.Transport):
         return 0
 
     def _ignore(self, *arguments: Any, **options: Any) -> None:
-        """Flow control is needless, because all input arrives in one piece and no output waits."""
+        """Do nothing. Flow control is not needed, because all input arrives in one piece and no output waits."""
 
     abort = close
     pause_reading = resume_reading = set_write_buffer_limits = _ignore

@@ -46,7 +46,9 @@ _AT_LEADER = (
     *("xadd", "xack", "xdel", "xtrim", "xclaim", "xautoclaim"),
     *("zremrangebyscore", "zremrangebyrank", "zremrangebylex"),
 )
-"""The commands of queues that read a key and then write it. Pops, `MULTI` and scripts go to the leader on their own."""
+"""The queue commands that read a key and then write it, and so run at the leader. Pops, `MULTI` and scripts are sent
+there separately.
+"""
 
 
 def _table(commands: list[Command]) -> dict[bytes, Command]:

@@ -158,12 +158,12 @@ def _config_matches(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes
 
 
 def role(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Every node accepts writes, so each is a master without Redis replicas."""
+    """Reply to ROLE. Every node accepts writes, so each is a master without Redis replicas."""
     connection.reply(replies.encode(["master", 0, []], connection.resp3))
 
 
 def lastsave(connection: RespConnection, arguments: list[bytes]) -> None:
-    """Every write is stored before its reply, so the data is saved as of now."""
+    """Reply to LASTSAVE with the current time, because every write is stored before its reply."""
     connection.reply(replies.integer(connection.server.clock.wall_ms() // 1000))
 
 

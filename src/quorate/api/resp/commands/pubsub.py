@@ -61,7 +61,8 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     if not connection.resp3:
         connection.hold(_SUBSCRIBED_ERROR_TEXT, _WHILE_SUBSCRIBED)
     pending = connection.pending_reply()
-    connection.runs_alone = True  # The confirmation promises the events of all later writes, through any node.
+    # Once the subscription is confirmed, the client must get the events of all later writes, through any node.
+    connection.runs_alone = True
 
     def confirm() -> None:
         connection.runs_alone = False

@@ -80,7 +80,9 @@ class ScriptCalls:
             raise CallerError("Script killed by user with SCRIPT KILL; it has changed nothing")
 
     def kill(self, account: Account) -> bool:
-        """Stop the script at its next pause, if `account` is its user or an admin. Returns whether it is."""
+        """Stop the script at its next pause, if `account` is its user or an admin. Returns True if it will be
+        stopped.
+        """
         may_kill = account.everything or account.name == self._call.account.name
         self._is_killed = self._is_killed or may_kill
         return may_kill
@@ -95,7 +97,8 @@ class ScriptCalls:
             return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return replies.error("ERR", "Wrong number of args calling Redis command from script")
-        denied = call.connection.denial(command, arguments, call.account, call.selected)  # Before any key is read.
+        # Check this before any key is read.
+        denied = call.connection.denial(command, arguments, call.account, call.selected)
         if denied:
             return denied
         if name in _WITHOUT_KEYS:

@@ -91,12 +91,12 @@ async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], onl
         if (source := scripts.body_of(digest)) is not None:
             scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
             if not is_function:
-                server.store.publish(CHANNEL, source, True)  # The leader may lack it.
+                server.store.publish(CHANNEL, source, True)  # The leader may not have the script.
         raise
 
 
 class _ScriptRuns:
-    """The runs of one call of a script. Each passes on what it has learned to the next."""
+    """The repeated runs of one script call. Each run passes on the keys and replies that it has found to the next."""
 
     def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
         self._script = (digest, source, invocation)
@@ -114,7 +114,7 @@ class _ScriptRuns:
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
         try:
             if self._long_run is not None:
-                await self._long_run.pause()  # It raises if the script was killed.
+                await self._long_run.pause()  # This raises if the script was killed.
             else:
                 try:
                     with workspace.savepoint():

@@ -27,7 +27,7 @@ from quorate.net.address import split_address
 PROBE: Final = [b"SENTINEL"]
 _PROBE_INTERVAL_MS: Final = 200
 _CUT_OFF_TICKS: Final = 10
-"""After so many intervals without any ready node, this node counts as cut off."""
+"""After this many intervals without any ready node, this node counts as cut off."""
 
 
 class Sentinel:
@@ -43,7 +43,7 @@ class Sentinel:
         self._tasks, self._disconnect_clients = tasks, disconnect_clients
         self.name = SENTINEL_NAME
         self.master: Member | None = None
-        """The latest master. It stays while `is_down`."""
+        """The latest master. It is kept while `is_down` is true."""
         self.is_down = True
         """True if no ready node is known."""
         self._is_ready: dict[int, bool] = {}
@@ -70,7 +70,7 @@ class Sentinel:
         self._choose()
 
     def answer_probe(self) -> list[bytes]:
-        """Return nothing if this node is ready. So nodes of 0.11.0, which ignore the question, count as ready."""
+        """Return an empty reply if this node is ready. Nodes of 0.11.0 ignore the question, and so count as ready."""
         self._task.wake()
         return [] if self._is_ready_here() else [b"UNREADY"]
 

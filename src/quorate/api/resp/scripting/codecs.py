@@ -36,7 +36,9 @@ _PACKED_DEPTH_MAX: Final = 16
 """Deeper tables become nil, which also ends cycles."""
 _NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
 _SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
-"""The markers of MessagePack that a number follows, or the size of a string (three), an array or a map (two each)."""
+"""The MessagePack markers that are followed by a number, or by the size of a string (three markers), an array or a
+map (two each).
+"""
 _SHORT_STRINGS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
 _lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
 
@@ -150,7 +152,7 @@ class Conversion:
         return list(map(items.get, range(1, length + 1))) if length > 0 else items
 
     def from_msgpack(self, text: bytes) -> list[Any]:
-        if len(text) <= _SHORT_BYTES:  # In a longer text, each byte could become a list of Python's.
+        if len(text) <= _SHORT_BYTES:  # In a longer text, each byte could become a Python list.
             try:
                 return [self._to_lua(msgspec.msgpack.decode(text), -1)]
             except (msgspec.DecodeError, UnicodeError, CallerError):
@@ -258,7 +260,9 @@ def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> byte
 
 
 def _header(size: int, short: int, short_sizes: int, long: int) -> bytes:
-    """`short` is the first marker that includes the size, and `long` the marker of a size in two bytes."""
+    """Encode a MessagePack header. `short` is the first marker that includes the size, and `long` the marker of a
+    two-byte size.
+    """
     if size < short_sizes:
         return bytes((short + size,))
     return struct.pack(">BH", long, size) if size < 1 << 16 else struct.pack(">BI", long + 1, size)

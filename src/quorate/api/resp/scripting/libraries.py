@@ -102,7 +102,7 @@ class Libraries:
         read_ms, known = self._database.clock.monotonic_ms(), self._functions.get(name.lower())
         if known is not None and known[1] == code_id:
             return known
-        if code_id:  # The program is declined at this pause, and a later one finds the code.
+        if code_id:  # The leader declines the script at this pause, and a later call finds the code in the cache.
             session = Session(self._database)
             session.run(self.function(name), lambda _: None)
             await session.pause()
@@ -112,7 +112,8 @@ class Libraries:
             if version != self._version:
                 functions = {}
                 for library in await read(session):
-                    digest = b"FUNCTION " + digest_of(library.code)  # EVALSHA looks only for lower case.
+                    # EVALSHA looks up only lower-case ids, so it cannot run a library.
+                    digest = b"FUNCTION " + digest_of(library.code)
                     functions |= {one.name.lower().encode(): (one, digest, library.code) for one in library.functions}
             if read_ms >= self._read_ms:
                 self._read_ms, self._version, self._functions = read_ms, version, functions

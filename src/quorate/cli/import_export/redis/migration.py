@@ -108,7 +108,7 @@ class Result(msgspec.Struct):
     libraries: int = 0
     """The number of function libraries that were copied."""
     rejected_libraries: dict[str, str] = {}
-    """The reason for each library that was not."""
+    """For each library that was not copied, the reason."""
 
 
 def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> int:
@@ -201,7 +201,7 @@ class _Migration:
         primaries = [copier for shard, copier in self._copiers.items() if shard.database == database]
         try:
             found = [copier.libraries() for copier in primaries]
-        except Forbidden as error:  # A user with only the rights to read keys can still import those.
+        except Forbidden as error:  # A user who may only read keys can still import them, without the libraries.
             click.echo(f"warning: function libraries were not copied: {printable_line(str(error))}", err=True)
             return
         for name, code in {name: code for own in found for name, code in own.items()}.items():

@@ -177,7 +177,7 @@ class Literals(Bindings):
         super().__init__(None, None)
 
     def check(self, condition: Node | None, actions: Sequence[Action]) -> None:
-        """Raises `BadExpression`."""
+        """Validate a tree. Raises `BadExpression`."""
         if condition is not None:
             self._condition(condition)
         self._update(actions)

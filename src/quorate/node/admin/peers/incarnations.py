@@ -15,7 +15,8 @@ concludes:
 All times are durations on a monotonic clock, so a wrong wall clock cannot split a cluster. A peer whose current
 incarnation is already known here is never judged to belong to a copy.
 
-One case goes undetected: two members are restored from copies that have met each other, while no other member is up.
+One case goes undetected: two members are restored from copies that have been connected to each other, while no other
+member is up.
 """
 
 from __future__ import annotations
@@ -57,11 +58,11 @@ class Contact(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What a store remembers of another member."""
 
     incarnation: Epoch
-    """The member's latest incarnation that the store has met."""
+    """The member's latest incarnation that the store has been connected to."""
     frames: Count = 0
     """The number of frames received from that incarnation."""
     since_ms: DurationMs = 0
-    """How long ago this node first met that incarnation. 0 if they have not met since this node last started."""
+    """How long ago this node first connected to that incarnation. 0 if it has not done so since it last started."""
     last_ms: DurationMs = 0
     """How long ago this node was last connected to the member, or 0 if it is connected now."""
     disk: Epoch = 0
@@ -76,7 +77,7 @@ class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How long the sender has been running without a stall or a jump of its clock."""
     contacts: Annotated[dict[Number, Contact], msgspec.Meta(max_length=CONTACTS_MAX)]
     met: Annotated[list[Epoch], msgspec.Meta(max_length=INCARNATIONS_MET_MAX)] = []
-    """The most recent incarnations of the receiver that the sender has met, ascending."""
+    """The most recent incarnations of the receiver that the sender has been connected to, ascending."""
     lasted_ms: Count = 0
     """The total time for which the sender was connected to the last incarnation in `met`."""
     disk: Epoch = 0
@@ -85,7 +86,7 @@ class Greeting(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class OwnHistory(msgspec.Struct, frozen=True, gc=False):
-    """What this node knows when it judges a peer's greeting."""
+    """This node's own history, against which it checks a peer's greeting."""
 
     number: int
     incarnations: Sequence[int]

@@ -115,7 +115,9 @@ class _PeerHistory:
     received: int = 0
     """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
     met_ms: float = NEVER
-    """When this process first met the latest incarnation. The next two are when it last connected and disconnected."""
+    """When this process first connected to the latest incarnation. The next two are when it last connected and
+    disconnected.
+    """
     joined_ms: float = NEVER
     left_ms: float = NEVER
     connected: bool = False
@@ -151,7 +153,7 @@ class Incarnations(Component):
         """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
         store."""
         self._attested_checks = int(not node.view.other_numbers)
-        """In how many checks in a row a majority had no sign that this store was restored."""
+        """The number of consecutive checks in which a majority had no sign that this store was restored."""
         self._recent = stored.recent
         node.ports.tasks.add("incarnations", self._periodic_check, CHECK_INTERVAL_MS)
         node.ports.tasks.add("restored-disk-check", self._allow_votes, SETTLED_MS)

@@ -52,7 +52,7 @@ SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
 TIMEOUT_MS: Final = 15_000
-"""It is long because a member needs two seeks in each of its partitions, and the disk may be slow."""
+"""The time limit is long, because a member needs two seeks in each of its partitions, and the disk may be slow."""
 RUNNING_MAX: Final = 16
 
 

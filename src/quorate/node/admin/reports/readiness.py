@@ -33,7 +33,9 @@ class Readiness(Component):
         self._facts_of = facts_of
         self._groups = groups
         self._was_ready = False
-        """Stays true, so that a new bucket or another node's failure does not make this node unready."""
+        """True once the node has been ready. It stays true, so that a new bucket or another node's failure does not
+        make it unready.
+        """
         self.is_stopping = False
         self._awaited = dict.fromkeys(node.view.other_numbers, True)
         """Members that have not connected since this node has started, or was cut off."""
@@ -48,7 +50,9 @@ class Readiness(Component):
         self._awaited.pop(member, None)
 
     def check_until_ready(self) -> float | None:
-        """A task's step, which lets the node catch up and become ready even if no probe asks."""
+        """The step of a background task that lets the node catch up and become ready, even if no readiness probe
+        arrives.
+        """
         return _CHECK_MS if self.lacking() and not self._was_ready else None
 
     def lacking(self) -> str:
@@ -76,13 +80,16 @@ class Readiness(Component):
         return missed
 
     def _wait_ms(self) -> float:
-        """After a restart, an outdated DNS entry can hide a running member. The next node must not stop meanwhile."""
+        """Return how long to wait for members. After a restart, an outdated DNS entry can hide a running member, and
+        a rolling restart must not continue in the meantime.
+        """
         addresses = [member.peer_address for member in self._view.ring.members if member.number in self._awaited]
         return LONG_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
 
     def _awaits_votes(self, waited_ms: float) -> bool:
         """True while a starting node cannot vote. The wait is bounded if the node can serve some keys anyway."""
-        # If all nodes bootstrap, as on copied directories, each needs all others until it has finished.
+        # If all nodes bootstrap, as after starting from copied directories, each needs all others until it has
+        # finished.
         is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
         if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
@@ -91,7 +98,8 @@ class Readiness(Component):
 
     def _missed_writes(self) -> str:
         if not self._bootstrap.lacks_writes():
-            # Groups leave no hints, so only a comparison finds their missed writes. A full disk cannot store them.
+            # Replica groups store no hints, so only a comparison finds their missed writes. A full disk cannot store
+            # those.
             if self._was_ready or self._read_only_mode.no_growth or not self._groups.loads.is_catching_up():
                 return ""
             self._groups.loads.compare_soon()

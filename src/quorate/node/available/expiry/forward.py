@@ -24,7 +24,7 @@ from quorate.node.common.context import NodeContext
 
 
 class _ExpiryRepeats(RepeatPolicy):
-    """Never repeats the change. The target answers with the key's value."""
+    """The repeat policy for a TTL change, which is never repeated. The target answers with the key's value."""
 
     def __init__(self, request: ExpiryRequest) -> None:
         super().__init__(True)

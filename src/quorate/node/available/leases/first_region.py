@@ -68,7 +68,7 @@ class FirstRegionSession:
         self._key = key
         self._ends_ms = 0.0
         self.completions: list[CompletionRecord] = []
-        """What this session's writes have taken (`values.crdt.takes`), to be stored in the first region."""
+        """The data that this session's writes have removed (`values.crdt.takes`), to be stored in the first region."""
         self.is_in_doubt = False
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 

@@ -36,8 +36,9 @@ ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
 """How long to wait for the other replicas after one has refused the lease."""
 SILENT_ROUNDS_MAX: Final = 2
-"""After this many unanswered rounds, a w=1 write goes on without a lease. One round is too few, because this node
-itself may have been paused."""
+"""After this many unanswered rounds, a w=1 write continues without a lease. One round is too few, because this node
+itself may have been paused.
+"""
 CONNECTING_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
 
@@ -140,7 +141,9 @@ class Grantor:
         return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
 
     def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier take may be in doubt. A new or restored replica cannot tell, so it assumes so."""
+        """True if the outcome of an earlier pop or GETDEL may be unknown. A new or restored replica cannot tell, so
+        it assumes so.
+        """
         node = self.node
         self._table.suspect_all(node.bootstrap.bootstrapped_ms)
         if self._moved_version != node.view.moved_version:

@@ -102,7 +102,9 @@ class MergingPath(Path):
 
 
 class _MergingRepeats(RepeatById):
-    """A pop or GETDEL need not wait for a stopped target: the replicas have its outcome (`in_doubt`)."""
+    """The repeat policy for a pop or GETDEL. It need not wait for a stopped target, because the replicas have its
+    outcome (`in_doubt`).
+    """
 
     def __init__(self, put: Put, request: PutRequest, leases: Leases) -> None:
         super().__init__(put, request)

@@ -92,7 +92,9 @@ class PendingWrite:
         """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
         lacks."""
         self._unwitnessed_removals: list[WaitingRequest] | None = None
-        """The removals that go on without enough replicas. Each must find its target here (`values.crdt.removals`)."""
+        """The removals that proceed without enough replicas. Each must find its target on this node
+        (`values.crdt.removals`).
+        """
 
     def _merge_records(self, found: Previous, others: list[Record]) -> Previous:
         record, marker, digest = found

@@ -1,4 +1,4 @@
-"""What a coordinator must learn from other nodes before it writes a put.
+"""The reads from other nodes that a coordinator needs before it writes a put.
 
 `catch_up` reads the key's other replicas. That is needed if the put is a retry (`repeats`), if its context had no room
 for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).

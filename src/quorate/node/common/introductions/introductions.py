@@ -37,7 +37,7 @@ class Introductions(Component):
         self._on_introduced = on_introduced
         self._rounds = 0
         self._round_of: dict[int, int] = {}
-        """For each peer, the serial number of the introduction that is under way."""
+        """For each peer, the serial number of the introduction in progress."""
         self.on_state: list[Callable[[int, StoreState], None]] = []
         """Callbacks that receive a peer's number and the state of its store, before that peer counts as connected."""
 

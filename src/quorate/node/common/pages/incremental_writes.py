@@ -70,7 +70,8 @@ def precompute(
         else:
             then(result)
 
-    pages.incremental = pages.is_cold = None  # A step cannot be repeated, so it cannot wait for a page.
+    # A step cannot be repeated, so it cannot be interrupted to wait for a page.
+    pages.incremental = pages.is_cold = None
     run(guarded(), end)
 
 

@@ -46,9 +46,9 @@ _PAGES_REMOVED: Final = Failure(
     "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
 )
 _MISSES_BEFORE_PREFETCH: Final = 3
-"""Once a read has met missing pages this many times, it also prefetches others, twice as many each time."""
+"""Once a read has found pages missing this many times, it also prefetches others, twice as many each time."""
 _DISK_MISSES_BEFORE_PREFETCH: Final = 16
-"""The same for cold pages. An ordinary command meets one on each level of each of its trees."""
+"""The same limit for cold pages. An ordinary command finds one on each level of each of its trees."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
@@ -258,7 +258,9 @@ class PageTransfer(Component):
             self._store.select(missing, reply)
 
     async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
-        """Warm the pages `ids`. True if this node stores their tree, so that they were only cold."""
+        """Load the pages `ids` into memory. True if this node stores their tree, so that they were only cold, not
+        missing.
+        """
         try:
             wanted = [*ids, *_neighbours(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
             await Wait[bool](partial(self._storage.cold_pages.warm, pages, wanted))

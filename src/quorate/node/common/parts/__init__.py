@@ -1,1 +1,1 @@
-"""What `node.common.context` holds beside the stores: peers, the queues of keys, and cross-region replication."""
+"""The parts of `node.common.context` other than the stores: peers, the queues of keys, and cross-region replication."""

@@ -373,7 +373,9 @@ class RingDecisions(Component):
     # --- voting ---
 
     def _votes_soon(self) -> bool:
-        """True after a reboot, while all members are there to confirm that this store was not restored."""
+        """True if this node has rebooted, and all members are connected and can confirm that its store was not
+        restored.
+        """
         return self._chain.may_be_restored and not self._chain.is_recovering and not self._peers.disconnected
 
     def vote(self, member: int, message: Prepare | Accept) -> None:

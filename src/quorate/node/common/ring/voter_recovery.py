@@ -72,7 +72,7 @@ class VoterRecovery(Component):
             return None
         if chain.memory is Memory.ABSTAINING:
             # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
-            # under way.
+            # in progress.
             self._round = None
         self._evaluate_round(self._ask_once())
         return ASK_INTERVAL_MS

@@ -55,8 +55,9 @@ class EmptiedCheck(Component):
         self._lost_disks = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
         self._complete: LostDisks | None = None
-        """What the first check that all members answered has found. It is reused until another disk is lost, because
-        later transactions are intact."""
+        """The result of the first check that all members answered. It is reused until another disk is lost, because
+        later transactions are intact.
+        """
         self._announced: LostDisks | None = None
         self._first_version = node.view.version
         self._task = node.ports.tasks.add("lost-disk-check", self._tick, CHECK_INTERVAL_MS)

@@ -71,7 +71,7 @@ async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, ti
         answers = await send_some(node, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
         all_done = all_done and Failure not in map(type, answers)
         if at and not at % _ITEMS_PER_STEP:
-            await pause(node.ports, 0)  # Refusals arrive without a wait.
+            await pause(node.ports, 0)  # Refusals arrive without any wait, so yield to other requests.
     return all_done
 
 

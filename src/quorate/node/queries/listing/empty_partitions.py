@@ -37,7 +37,7 @@ class Survey:
         self._occupied = list(compress(count(), array("Q", changed.to_bytes(len(roots[0])))))
 
     def occupied(self, partitions: range) -> list[int]:
-        """Those of `partitions` that may have keys to list."""
+        """Return those of `partitions` that may have keys to list."""
         return [partition for partition in self._occupied if partition in partitions]
 
     def note_empty(self, partition: int) -> None:

@@ -70,7 +70,7 @@ class Expiries:
         self._fired_rows: set[bytes] = set()
         """The rows that were due before the scan reached their keys. The scan must not add them again."""
         self._removed = ROWS
-        """The rows of other runs have been deleted up to here."""
+        """The position up to which the rows of earlier runs have been deleted."""
         self._scan_task = node.ports.tasks.add("expiry-scan", self._scan)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
         node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run else [])
@@ -128,7 +128,7 @@ class Expiries:
         return first_rows(self._ports.engine, space, begin, end, SCAN_CHUNK_RECORDS)
 
     async def _scan(self) -> float | None:
-        """Add the rows of some stored keys. When all have theirs, delete some rows of other runs."""
+        """Add the expiry rows of the next stored keys. Once all keys have theirs, delete some rows of earlier runs."""
         await admission(self._ports, self._node.load.background, 1)
         time = Slice(self._ports.engine)
         if self._scan_position != _END:

@@ -23,8 +23,9 @@ from quorate.replica.tombstones.stamps import NONE, Stamps
 
 class HeldKeys(Component):
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
-        """`meet` is `MissedCollections.merge_stamps`. If the peer says that it has missed a purge of tombstones, `meet`
-        checks whether this node has missed it too."""
+        """`meet` is `MissedCollections.merge_stamps`. If the peer reports that it has missed a purge of tombstones,
+        `meet` checks whether this node has missed it too.
+        """
         super().__init__(node)
         self._merge_stamps = meet
         self._streamer = RangeStreamer(node.parts)
@@ -33,7 +34,7 @@ class HeldKeys(Component):
         )
 
     def on_holds_ask(self, member: int, message: HoldsAsk | HoldsTreesAsk, age_ms: float) -> None:
-        """Raises `PeerError` if the request has too many entries."""
+        """Report which of the listed keys this node holds. Raises `PeerError` if the request has too many entries."""
         if len(message.entries) > HOLDS_ENTRIES_MAX:
             raise PeerError(
                 f"a peer asked about {len(message.entries)} keys in one message; the limit is {HOLDS_ENTRIES_MAX}"

@@ -89,7 +89,8 @@ class PendingKvPut(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
-        if self.connection.announces and not is_typed(self.request.content_type):  # A typed put has a session.
+        # A typed put is announced by its session.
+        if self.connection.announces and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
         if not isinstance(result, PutResult):
             self.fill(replies.failure(result))
@@ -162,7 +163,8 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             connection.server.database.check_value(value)
     if len(arguments) == 3:
         request = PutRequest(bucket, key, value)
-    elif len(arguments) == 7 and arguments[3] == b"OP" and arguments[5] == b"TIMEOUT":  # The Python client's plain put.
+    # Fast path for the Python client's plain put.
+    elif len(arguments) == 7 and arguments[3] == b"OP" and arguments[5] == b"TIMEOUT":
         operation, limit = operation_id(arguments[4]), time_limit(arguments[6])
         request = PutRequest(bucket, key, value, "", None, 0, -1, operation, connection.time_left(limit))
         if limit[2] is not None:

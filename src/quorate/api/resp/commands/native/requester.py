@@ -1,4 +1,4 @@
-"""What the commands that KV.RELAY can carry need from their sender, which is a connection or another member."""
+"""The interface that relayable commands need from their sender, which is a connection or another member."""
 
 from __future__ import annotations
 
