@@ -16,7 +16,7 @@ import quorate.aio
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster
-from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home
+from tests.settled import differing_keys, eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 PATIENCE_S = 60.0
 USERS = 6
@@ -24,7 +24,7 @@ SAMPLE = 200
 """Roughly how many keys are compared across all their replicas."""
 
 
-class Users:
+class BackgroundClients:
     """A context manager: the users start on entry, and finish their current requests on exit."""
 
     def __init__(self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = PATIENT_TIMEOUT_MS) -> None:
@@ -38,7 +38,7 @@ class Users:
         """Acknowledged writes: key → value."""
         self.failures: list[str] = []
 
-    def __enter__(self) -> Users:
+    def __enter__(self) -> BackgroundClients:
         self._thread.start()
         return self
 
@@ -128,21 +128,21 @@ class Repeated:
                 return
 
 
-def live_through(cluster: Cluster, bucket: str, trouble: Callable[[Users], None]) -> None:
+def run_during_fault(cluster: Cluster, bucket: str, trouble: Callable[[BackgroundClients], None]) -> None:
     """Run the users before, during and after `trouble`, which undoes its own fault. Then check their replies."""
-    with Users(cluster.addresses, bucket) as users:
+    with BackgroundClients(cluster.addresses, bucket) as users:
         users.wait_for(100)
         trouble(users)
         users.wait_for(100)
     assert users.failures == []
     with Link(cluster.address(1)) as link:
-        wait_for_all(link, names=[member.name for member in cluster.members])
-        wait_until_hints_are_home(link)
+        wait_until_all_connected(link, names=[member.name for member in cluster.members])
+        wait_until_hints_are_delivered(link)
         keys = list(users.written)
         step = max(1, len(keys) // SAMPLE)
         sample = [f"{bucket}:{key}" for key in keys[::step]]
         # A killed coordinator may have reached only two of three replicas. Anti-entropy repairs the third.
-        eventually("all replicas hold the same", lambda: differing(link, sample) == [])
+        eventually("all replicas hold the same", lambda: differing_keys(link, sample) == [])
     with quorate.connect(cluster.address(2), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         orders = db.bucket(bucket)
         lost = {key: value for key, value in users.written.items() if orders.get(key).value != value}

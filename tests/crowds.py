@@ -22,7 +22,7 @@ def many_files_here() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def crowd(address: str, count: int, stack: contextlib.ExitStack) -> None:
+def open_many_connections(address: str, count: int, stack: contextlib.ExitStack) -> None:
     host, port = address.rsplit(":", 1)
     for _ in range(count):
         client = socket.socket()

@@ -42,7 +42,7 @@ def run_patiently(*arguments: str) -> subprocess.CompletedProcess[bytes]:
     return run_cli(*arguments, "--timeout-ms", str(PATIENT_TIMEOUT_MS))
 
 
-def answered(request: Callable[[], T]) -> T:
+def retry_until_answered(request: Callable[[], T]) -> T:
     """The result of a request through a `Link`, redis-py or urllib."""
     ends_s = time.monotonic() + EVENT_TIMEOUT_S
     while True:
@@ -61,7 +61,7 @@ def _is_temporary(error: Exception) -> bool:
     return not isinstance(error, ResponseError) or str(error).startswith(("UNAVAILABLE", "OVERLOADED", "UNKNOWN"))
 
 
-def succeeded(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+def retry_until_success(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run a command of the CLI, which must succeed."""
 
     def attempt() -> subprocess.CompletedProcess[bytes]:
@@ -71,4 +71,4 @@ def succeeded(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[
         assert done.returncode == 0, done.stderr.decode()
         return done
 
-    return answered(attempt)
+    return retry_until_answered(attempt)

@@ -25,7 +25,7 @@ def eventually(what: str, holds: Callable[[], bool]) -> None:
         time.sleep(_ASK_AGAIN_S)
 
 
-def wait_for_all(link: Link, *, names: Iterable[str]) -> None:
+def wait_until_all_connected(link: Link, *, names: Iterable[str]) -> None:
     """Wait until every node is connected with every other one."""
     everyone = set(names)
 
@@ -36,7 +36,7 @@ def wait_for_all(link: Link, *, names: Iterable[str]) -> None:
     eventually("all nodes are connected with each other", together)
 
 
-def wait_until_hints_are_home(link: Link) -> None:
+def wait_until_hints_are_delivered(link: Link) -> None:
     """Wait until all hints are delivered, and the replicas know that. Until then, they report that they are being
     filled."""
 
@@ -62,7 +62,7 @@ def replicas_of(link: Link, key: str) -> list[dict[str, Any]]:
     return replicas
 
 
-def differing(link: Link, keys: Sequence[str]) -> list[str]:
+def differing_keys(link: Link, keys: Sequence[str]) -> list[str]:
     """Those of `keys` ("bucket:key") that are not the same on all their replicas."""
     found = []
     for key in keys:

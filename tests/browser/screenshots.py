@@ -23,7 +23,7 @@ from quorate.base.limits import PARTITIONS_DEFAULT
 from tests.boto_clients import SESSION
 from tests.browser.browser import Page, browser, create_orders
 from tests.conftest import free_base_port, run_cli
-from tests.integration.running_up import Up
+from tests.integration.running_up import UpProcess
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 VIEWS = (
@@ -101,7 +101,7 @@ def take_all(page: Page, folder: Path | None) -> None:
 
 def main() -> int:
     with tempfile.TemporaryDirectory() as scratch, browser(Path(scratch) / "profile") as driver:
-        up = Up(Path(scratch) / "data", free_base_port(), "--partitions", str(PARTITIONS_DEFAULT))
+        up = UpProcess(Path(scratch) / "data", free_base_port(), "--partitions", str(PARTITIONS_DEFAULT))
         ended = threading.Event()
         try:
             address = up.wait_for("ready")["nodes"]["n1"]

@@ -20,7 +20,7 @@ from selenium.webdriver.common.keys import Keys
 from tests.boto_clients import SESSION, options
 from tests.browser.browser import DEADLINE_S, Page, browser, create_orders
 from tests.conftest import Cluster, MakeCluster, clusters, free_base_port
-from tests.integration.running_up import Up
+from tests.integration.running_up import UpProcess
 from tests.settled import eventually
 from tests.unit.user_examples import basic
 
@@ -465,7 +465,7 @@ def test_one_key_among_many_is_found_with_the_keyboard(page: Page, client: Any, 
 
 
 def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp_path: Path) -> None:
-    up = Up(tmp_path / "data", free_base_port(), "--nodes", "3")
+    up = UpProcess(tmp_path / "data", free_base_port(), "--nodes", "3")
     try:
         port = int(up.wait_for("ready")["nodes"]["n1"].rpartition(":")[2])
         page = Page(driver, f"http://127.0.0.1:{port + 100}")

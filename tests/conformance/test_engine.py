@@ -17,7 +17,7 @@ from quorate.adapters.storage.memory import MemoryEngine
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.errors import StorageError
 from quorate.base.ports import Engine, Space
-from tests.conformance.sim_lab import SimLab
+from tests.conformance.simulated_engines import SimulatedEngines
 from tests.unreliable_engine import UnreliableEngine
 
 END = b"\xff" * 64
@@ -25,7 +25,7 @@ MEMORY_DISK = Path("/dev/shm")
 """A RAM disk, if the system has one, for tests that open and close many stores."""
 
 
-class Lab:
+class EngineFactory:
     """An event loop, and the engines that run on it."""
 
     def __init__(self, kind: str, directory: Path) -> None:
@@ -68,18 +68,18 @@ LASTING_KINDS = ["unreliable", "rocksdb"]
 
 
 @pytest.fixture(params=[*KINDS, "sim"])
-def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab | SimLab]:
+def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory | SimulatedEngines]:
     if request.param == "sim":
-        yield SimLab()
+        yield SimulatedEngines()
         return
-    made = Lab(request.param, tmp_path)
+    made = EngineFactory(request.param, tmp_path)
     yield made
     made.shut()
 
 
 @pytest.fixture(params=LASTING_KINDS)
-def lasting_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
-    made = Lab(request.param, tmp_path)
+def lasting_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory]:
+    made = EngineFactory(request.param, tmp_path)
     yield made
     made.shut()
 
@@ -88,14 +88,14 @@ def contents(engine: Engine, space: Space = Space.DATA) -> list[tuple[bytes, byt
     return list(engine.scan(space, b"", END))
 
 
-def test_a_new_engine_is_empty_and_reports_a_clean_start(lab: Lab) -> None:
+def test_a_new_engine_is_empty_and_reports_a_clean_start(lab: EngineFactory) -> None:
     engine = lab.open()
     assert (engine.report.fresh, engine.report.clean, engine.report.may_have_lost_writes) == (True, True, False)
     assert engine.get(Space.DATA, b"k") is None
     assert [contents(engine, space) for space in Space] == [[], [], []]
 
 
-def test_a_key_can_be_put_overwritten_and_deleted(lab: Lab) -> None:
+def test_a_key_can_be_put_overwritten_and_deleted(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"1")])
     assert engine.get(Space.DATA, b"k") == b"1"
@@ -106,14 +106,14 @@ def test_a_key_can_be_put_overwritten_and_deleted(lab: Lab) -> None:
     engine.write([])
 
 
-def test_many_keys_are_read_in_the_order_given(lab: Lab) -> None:
+def test_many_keys_are_read_in_the_order_given(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"a", b"1"), (Space.DATA, b"c", b"3"), (Space.META, b"b", b"2")])
     assert engine.get_many(Space.DATA, [b"c", b"b", b"a", b"c"]) == [b"3", None, b"1", b"3"]
     assert engine.get_many(Space.DATA, []) == []
 
 
-def test_values_can_contain_any_bytes(lab: Lab) -> None:
+def test_values_can_contain_any_bytes(lab: EngineFactory) -> None:
     engine = lab.open()
     values = {b"empty": b"", b"zeros": bytes(100), b"\x00": b"\xff", b"large": b"x" * 3_000_000}
     engine.write([(Space.DATA, key, value) for key, value in values.items()])
@@ -121,14 +121,14 @@ def test_values_can_contain_any_bytes(lab: Lab) -> None:
     assert {key: engine.get(Space.DATA, key) for key in values} == values
 
 
-def test_operations_of_one_batch_apply_in_order(lab: Lab) -> None:
+def test_operations_of_one_batch_apply_in_order(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"1"), (Space.DATA, b"k", None), (Space.DATA, b"k", b"3")])
     engine.write([(Space.DATA, b"gone", b"1"), (Space.DATA, b"gone", None)])
     assert contents(engine) == [(b"k", b"3")]
 
 
-def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: Lab) -> None:
+def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(space, b"k", space.name.encode()) for space in Space])
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", b"META", b"HINTS"]
@@ -136,7 +136,7 @@ def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: Lab) ->
     assert [engine.get(space, b"k") for space in Space] == [b"DATA", None, b"HINTS"]
 
 
-def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(lab: Lab) -> None:
+def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(lab: EngineFactory) -> None:
     """RocksDB keeps a pointer to the bound, not a copy, so freed bytes would soon hold other data."""
     engine = lab.open()
     keys = [bytes([letter]) * 20 for letter in b"abcdef"]
@@ -149,7 +149,7 @@ def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(
     assert len(others) == 5_000
 
 
-def test_scan_is_ordered_and_keeps_its_bounds(lab: Lab) -> None:
+def test_scan_is_ordered_and_keeps_its_bounds(lab: EngineFactory) -> None:
     engine = lab.open()
     keys = [b"b", b"a", b"aa", b"\x00", b"c", b"a\x00", b"\xfe\xff"]
     engine.write([(Space.DATA, key, key) for key in keys])
@@ -162,7 +162,7 @@ def test_scan_is_ordered_and_keeps_its_bounds(lab: Lab) -> None:
     assert [key for key, _ in engine.scan(Space.DATA, b"\x00", END, reverse=True)] == sorted(keys, reverse=True)
 
 
-def test_scan_reads_a_snapshot_from_its_start(lab: Lab) -> None:
+def test_scan_reads_a_snapshot_from_its_start(lab: EngineFactory) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
@@ -175,7 +175,7 @@ def test_scan_reads_a_snapshot_from_its_start(lab: Lab) -> None:
     assert len(contents(engine)) == 251
 
 
-def test_every_scan_of_a_pin_reads_the_pinned_snapshot(lab: Lab) -> None:
+def test_every_scan_of_a_pin_reads_the_pinned_snapshot(lab: EngineFactory) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
@@ -188,7 +188,7 @@ def test_every_scan_of_a_pin_reads_the_pinned_snapshot(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("lab", KINDS, indirect=True)  # The simulated disk has no asyncio loop.
-def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: Lab) -> None:
+def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])
     answers: list[tuple[int, StorageError | None, int]] = []
@@ -206,12 +206,12 @@ def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: Lab) -> None:
     assert answers == [(number, None, threading.get_ident()) for number in range(100)]
 
 
-def test_the_free_disk_fraction_is_between_0_and_1(lab: Lab) -> None:
+def test_the_free_disk_fraction_is_between_0_and_1(lab: EngineFactory) -> None:
     engine = lab.open()
     assert 0.0 <= engine.free_fraction() <= 1.0
 
 
-def test_a_closed_engine_refuses_everything(lab: Lab) -> None:
+def test_a_closed_engine_refuses_everything(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"%d" % number, b"v") for number in range(10)])
     scan = engine.scan(Space.DATA, b"", END)
@@ -230,7 +230,7 @@ def test_a_closed_engine_refuses_everything(lab: Lab) -> None:
             refused()
 
 
-def test_all_data_is_found_after_closing_and_reopening(lasting_lab: Lab) -> None:
+def test_all_data_is_found_after_closing_and_reopening(lasting_lab: EngineFactory) -> None:
     engine = lasting_lab.open()
     engine.write([(space, b"k%d" % number, b"v") for space in Space for number in range(100)])
     engine.write([(Space.HINTS, b"k%d" % number, None) for number in range(100)])
@@ -265,14 +265,14 @@ STEPS = st.lists(
 def test_engines_behave_like_dictionaries(kind: str, steps: list[tuple[str, object]]) -> None:
     """The reference model is a sorted dictionary for each space."""
     with TemporaryDirectory(dir=MEMORY_DISK if MEMORY_DISK.is_dir() else None) as directory:
-        lab = Lab(kind, Path(directory))
+        lab = EngineFactory(kind, Path(directory))
         try:
-            run_beside_dictionaries(lab, steps)
+            compare_with_dictionaries(lab, steps)
         finally:
             lab.shut()
 
 
-def run_beside_dictionaries(lab: Lab, steps: list[tuple[str, object]]) -> None:
+def compare_with_dictionaries(lab: EngineFactory, steps: list[tuple[str, object]]) -> None:
     engine = lab.open()
     twins: dict[Space, dict[bytes, bytes]] = {space: {} for space in Space}
     for step, detail in steps:
@@ -297,7 +297,7 @@ def run_beside_dictionaries(lab: Lab, steps: list[tuple[str, object]]) -> None:
         assert all(engine.get(space, key) == value for key, value in twins[space].items())
 
 
-def test_delete_range_removes_only_its_keys_in_its_space(lab: Lab) -> None:
+def test_delete_range_removes_only_its_keys_in_its_space(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(space, key, b"v") for space in Space for key in (b"a", b"b", b"bb", b"c")])
     engine.delete_range(Space.META, b"b", b"c")

@@ -330,7 +330,7 @@ STEPS_OF_A_JOIN = (*ABOUT_RINGS, Candidacy, StandingAsk, StandingReply)
 UNDER_WAY_MIN = 2
 
 
-class Busy(MembershipCluster):
+class BusyCluster(MembershipCluster):
     """Every step of a join is followed by requests through every node."""
 
     def __init__(self) -> None:
@@ -393,7 +393,7 @@ class Busy(MembershipCluster):
 
 @pytest.mark.extended
 def test_every_request_succeeds_at_every_step_of_a_join() -> None:
-    cluster = Busy()
+    cluster = BusyCluster()
     cluster.stock()
     cluster.wait_to_join(FOURTH)
     plan = cluster.plan(2, MembershipChange("join", f"n{FOURTH}"))["id"]

@@ -14,7 +14,7 @@ from tests.unit.outcome_cluster import KEY, WRITABLE, OutcomeCluster, kind_of
 from tests.unit.resp_session import command
 
 
-class Split(OutcomeCluster):
+class PartitionedCluster(OutcomeCluster):
     """Five nodes. After `split`, the two in `side` reach only each other."""
 
     def split(self, replicas: int) -> None:
@@ -53,7 +53,7 @@ def is_refused(reply: object) -> bool:
 def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additions(
     conflicts, add, remove, count
 ) -> None:
-    cluster = Split(5, conflicts)
+    cluster = PartitionedCluster(5, conflicts)
     cluster.do(1, add.format("milk"))
     cluster.split(0)
     one, other = cluster.side
@@ -70,7 +70,7 @@ def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additi
 
 
 def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds() -> None:
-    cluster = Split(5, "siblings")
+    cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HINCRBY b:k eggs 2")
     cluster.split(0)
     cluster.do(cluster.side[0], "HINCRBY b:k eggs 6")
@@ -80,7 +80,7 @@ def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds(
 
 
 def test_of_batched_removals_only_those_without_a_target_are_refused() -> None:
-    cluster = Split(5, "siblings")
+    cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HSET b:k milk 1")
     cluster.split(0)
     lines = ["HSET b:k tea 1", "HSET b:k eggs 6", "HDEL b:k milk", "HDEL b:k eggs"]
@@ -114,7 +114,7 @@ def test_of_batched_removals_only_those_without_a_target_are_refused() -> None:
     ],
 )
 def test_a_value_that_expires_does_not_uncover_an_older_one(conflicts: str, old: str) -> None:
-    cluster = Split(5, conflicts)
+    cluster = PartitionedCluster(5, conflicts)
     for line in old.split(";"):
         cluster.do(1, line)
     cluster.split(0)
@@ -126,7 +126,7 @@ def test_a_value_that_expires_does_not_uncover_an_older_one(conflicts: str, old:
     assert cluster.everywhere("GET b:k") in ((None, b"new") if "600" in old else (None,))
 
 
-def _beside_a_write_with_a_context(cluster: Split, context: Context | None) -> None:
+def _beside_a_write_with_a_context(cluster: PartitionedCluster, context: Context | None) -> None:
     cluster.put(1, KEY, b"old", context=EMPTY_CONTEXT)
     cluster.split(0)
     assert kind_of(cluster.put(cluster.side[0], KEY, b"new", context=context, ttl_ms=5_000)) == "done"
@@ -137,7 +137,7 @@ def _beside_a_write_with_a_context(cluster: Split, context: Context | None) -> N
 @pytest.mark.every_case
 @pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
 def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: Context | None, left) -> None:
-    cluster = Split(5, "siblings", options=OPTIONS)
+    cluster = PartitionedCluster(5, "siblings", options=OPTIONS)
     _beside_a_write_with_a_context(cluster, context)
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == left
@@ -148,7 +148,7 @@ def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: C
 
 
 def test_persist_keeps_the_siblings_of_a_put_that_reached_no_replica() -> None:
-    cluster = Split(5, "siblings")
+    cluster = PartitionedCluster(5, "siblings")
     _beside_a_write_with_a_context(cluster, None)
     assert cluster.do(1, "PERSIST b:k") == 1
     cluster.world.run(3_000)
@@ -159,7 +159,7 @@ def test_persist_keeps_the_siblings_of_a_put_that_reached_no_replica() -> None:
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize(("replicas", "write"), [(1, "SET b:k v"), *product((0, 1), ("HSET b:k eggs 6", "INCR b:k"))])
 def test_either_node_on_the_minority_side_of_a_partition_can_set_a_ttl(replicas: int, is_new: bool, write: str) -> None:
-    cluster = Split(5, "siblings")
+    cluster = PartitionedCluster(5, "siblings")
     if not is_new:
         cluster.do(1, write)
     cluster.split(replicas)

@@ -20,7 +20,7 @@ from tests.unit.membership_cluster import MembershipCluster
 AWAY = 5
 
 
-class Returning(MembershipCluster):
+class CatchUpCluster(MembershipCluster):
     """Five nodes. The last one returns with hints for all others, which arrive only after `late_ms`."""
 
     def __init__(self, **properties: Any) -> None:
@@ -56,7 +56,7 @@ class Returning(MembershipCluster):
 
 
 def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     cluster.leave()
     cluster.come_back_slowly(20)
     cluster.world.run(HINT_POLL_INTERVAL_MS / 5)
@@ -88,7 +88,7 @@ def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
     ],
 )
 def test_a_request_waits_for_replicas_that_catch_up(strict, at_replica, before: str, line: str, reply: Any) -> None:
-    cluster = Returning(strict=strict)
+    cluster = CatchUpCluster(strict=strict)
     node = (cluster.replicas if at_replica else [one for one in cluster.others if one != AWAY])[0]
     if before:
         call(cluster, *before.replace("@", f"b:{cluster.key}").split(), node=node)
@@ -98,7 +98,7 @@ def test_a_request_waits_for_replicas_that_catch_up(strict, at_replica, before: 
 
 
 def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None:
-    cluster = Returning(strict=True)
+    cluster = CatchUpCluster(strict=True)
     first, _, third = cluster.replicas
     cluster.leave()
     cluster.come_back_slowly(400)
@@ -107,7 +107,7 @@ def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None
 
 
 def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
-    cluster = Returning(strict=True)
+    cluster = CatchUpCluster(strict=True)
     cluster.leave()
     cluster.come_back_slowly(2_000)
     assert str(call(cluster, "INCR", f"b:{cluster.key}")).startswith("UNAVAILABLE")
@@ -116,7 +116,7 @@ def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
 
 
 def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     cluster.world.run(MEMBER_WAIT_MS)
     cluster.isolate(AWAY)
     cluster.cut_links -= {(AWAY, 1), (1, AWAY)}
@@ -129,7 +129,7 @@ def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None
 
 
 def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     cluster.leave()
     cluster.come_back_slowly(400)
     results: list[Any] = []
@@ -143,7 +143,7 @@ def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
 @pytest.mark.every_case
 @pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
 def test_a_request_that_has_waited_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     cluster.leave()
     name = f"b:{cluster.key}"
     assert isinstance(call(cluster, "KV.PUT", name, "hinted", "W", 1, node=AWAY), bytes)
@@ -157,7 +157,7 @@ def test_a_request_that_has_waited_sees_the_write_that_was_in_flight(command: tu
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
 def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str) -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     cluster.leave()
     cluster.come_back_slowly(4_000)
     began_ms = cluster.ports[1].monotonic_ms()
@@ -169,7 +169,7 @@ def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str)
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("line", ["GET @", "KV.QUERY b n"])
 def test_a_request_does_not_wait_for_replicas_that_are_down(line: str) -> None:
-    cluster = Returning()
+    cluster = CatchUpCluster()
     up, *down = cluster.replicas
     for number in down:
         cluster.kill(number)
@@ -179,9 +179,9 @@ def test_a_request_does_not_wait_for_replicas_that_are_down(line: str) -> None:
     assert error.endswith(f"(no answer from n{min(down)}, n{max(down)})")
 
 
-def _with_two_nodes_down(conflicts: str) -> tuple[Returning, int, list[str]]:
+def _with_two_nodes_down(conflicts: str) -> tuple[CatchUpCluster, int, list[str]]:
     """A filled cluster, a node that is up, and the keys that the remaining replicas can serve."""
-    cluster = Returning(conflicts=conflicts, strict=conflicts == "none")
+    cluster = CatchUpCluster(conflicts=conflicts, strict=conflicts == "none")
     fill(cluster)
     cluster.world.run(200)
     up, *down = cluster.replicas

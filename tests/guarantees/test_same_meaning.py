@@ -135,7 +135,7 @@ LISTING = "SCAN 0 MATCH b:{k}key*"
 """Each command sees the commands that were sent before it, and no later change."""
 
 
-def shown(replies: list[Any], key: str) -> list[str]:
+def comparable_reply(replies: list[Any], key: str) -> list[str]:
     """Return the reply without the parts that differ between two keys: their names and contexts."""
     return [str(reply).replace(key, "@") if len(str(reply)) < 30 else "..." for reply in replies]
 
@@ -160,7 +160,7 @@ def test_a_pipeline_has_the_same_effect_as_its_commands_one_by_one(place: str, c
             client.send(f"SET {key} old EX 1000")
             lines = [first.replace("@", key), second.replace("@", key)]
             replies = client.send(*lines) if pipelined else client.send(lines[0]) + client.send(lines[1])
-            outcomes.append(shown(replies + client.send(f"GET {key}") + client.send(f"TTL {key}"), key))
+            outcomes.append(comparable_reply(replies + client.send(f"GET {key}") + client.send(f"TTL {key}"), key))
             client.send(f"DEL {MANY} {key}" if MANY in first + second else f"DEL {key}")
         if outcomes[0] != outcomes[1]:
             wrong.append((first[:20], second[:20], *outcomes))

@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, clusters
-from tests.integration.running_up import Up
+from tests.integration.running_up import UpProcess
 from tests.unit.client_flavours import connected
 
 
@@ -24,12 +24,12 @@ def run() -> Callable[[Coroutine[Any, Any, None]], None]:
 
 
 @pytest.fixture
-def up(tmp_path: Path) -> Iterator[Callable[..., Up]]:
+def up(tmp_path: Path) -> Iterator[Callable[..., UpProcess]]:
     """Starts `quorate up`; ends what is still running."""
-    started: list[Up] = []
+    started: list[UpProcess] = []
 
-    def start(port: int | None, *options: str) -> Up:
-        started.append(Up(tmp_path / "data", port, *options))
+    def start(port: int | None, *options: str) -> UpProcess:
+        started.append(UpProcess(tmp_path / "data", port, *options))
         return started[-1]
 
     yield start

@@ -15,7 +15,7 @@ from quorate_testing.trials.node import main
 FORGOTTEN_MAX = 5
 
 
-class Forgetful:
+class ForgetfulEngine:
     """An engine wrapper that drops some records when it is closed."""
 
     def __init__(self, engine: Engine) -> None:
@@ -33,7 +33,7 @@ class Forgetful:
 
 def forgetful(engine: Engine, name: str) -> Engine:
     """Return `engine`, or for n2 a wrapper that loses records."""
-    return cast(Engine, Forgetful(engine)) if name == "n2" else engine
+    return cast(Engine, ForgetfulEngine(engine)) if name == "n2" else engine
 
 
 if __name__ == "__main__":

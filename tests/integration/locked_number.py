@@ -93,7 +93,7 @@ def run_client(addresses: list[str], path: Path, events: Connection, fenced: boo
                 report(written or REFUSED)
 
 
-class Story:
+class LockTrial:
     """`numbers` counts how often each number was reported. More than once means that a count was lost."""
 
     def __init__(self, cluster: Cluster, path: Path, clients: int, fenced: bool = True) -> None:
@@ -195,7 +195,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         for make in clusters(Path(folder)):
-            story = Story(make(3), Path(folder) / "number", arguments.clients, not arguments.without_tokens)
+            story = LockTrial(make(3), Path(folder) / "number", arguments.clients, not arguments.without_tokens)
             story.run(arguments.troubles)
             sys.stdout.write(f"{len(story.numbers)} numbers, {story.lost} counts lost; {dict(story.happened)}\n")
     sys.exit(bool(story.lost))

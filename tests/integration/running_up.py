@@ -18,7 +18,7 @@ from tests.settled import eventually
 Event = dict[str, Any]
 
 
-class Up:
+class UpProcess:
     """A running `quorate up --json`."""
 
     def __init__(self, data: Path, port: int | None, *options: str) -> None:
@@ -32,7 +32,7 @@ class Up:
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
-    def __enter__(self) -> Up:
+    def __enter__(self) -> UpProcess:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -25,7 +25,7 @@ def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
     return Cluster(plan_cluster(path, nodes=3, port=base_port(cluster.plan.cluster), engine="memory", partitions=64))
 
 
-async def refused(client: Any, ours: str, theirs: str) -> None:
+async def assert_calls_refused(client: Any, ours: str, theirs: str) -> None:
     """Check that every call of the client fails as not done, with an error that names the cause."""
     words = f"belongs to cluster {theirs}, not to {ours}"
     bucket = client.bucket("b")
@@ -53,7 +53,7 @@ def test_a_client_never_writes_to_another_cluster_that_took_over_its_ports(clust
             try:
                 another.start()
                 for client in clients.values():
-                    await refused(client, ours, another.plan.cluster.ring.cluster_id)
+                    await assert_calls_refused(client, ours, another.plan.cluster.ring.cluster_id)
                 with quorate.connect(another.address(), timeout_ms=PATIENT_TIMEOUT_MS) as newcomer:
                     assert list(newcomer.bucket("b").keys()) == [], "nothing reached the other cluster"
                     newcomer.bucket("b").put("theirs", 1)

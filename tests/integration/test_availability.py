@@ -16,9 +16,9 @@ from itertools import count
 import pytest
 
 from quorate.cli.connections.link import Link
-from tests.background_load import Users, live_through
+from tests.background_load import BackgroundClients, run_during_fault
 from tests.conftest import Cluster, clusters
-from tests.settled import differing, eventually, wait_until_hints_are_home
+from tests.settled import differing_keys, eventually, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
 
@@ -36,34 +36,34 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def test_writes_succeed_with_two_killed_nodes(five: Cluster) -> None:
     """Some keys are left with one of their three replicas, and two fallbacks."""
 
-    def trouble(users: Users) -> None:
+    def trouble(users: BackgroundClients) -> None:
         five.node(3).kill()
         five.node(5).kill()
         users.wait_for(300)
         five.restart(3)
         five.restart(5)
 
-    live_through(five, "two-killed", trouble)
+    run_during_fault(five, "two-killed", trouble)
 
 
 @pytest.mark.slow
 def test_writes_succeed_with_a_paused_node(five: Cluster) -> None:
     """The node's connections stay open but unanswered, so no closed connection reveals the failure."""
 
-    def trouble(users: Users) -> None:
+    def trouble(users: BackgroundClients) -> None:
         five.node(4).stop()
         time.sleep(PAUSE_S)  # The length of this pause is what the test is about.
         users.wait_for(100)
         five.node(4).cont()
 
-    live_through(five, "paused", trouble)
+    run_during_fault(five, "paused", trouble)
 
 
 @pytest.mark.slow
 def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
     """The node runs a few milliseconds in every hundred, so it answers everything far too late."""
 
-    def trouble(users: Users) -> None:
+    def trouble(users: BackgroundClients) -> None:
         turns, enough = count(), len(users.written) + 100
         while not users.failures and (next(turns) < CRAWL_TURNS or len(users.written) < enough):
             five.node(2).stop()
@@ -72,7 +72,7 @@ def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
             time.sleep(0.004)
         users.wait_for(100)
 
-    live_through(five, "crawled", trouble)
+    run_during_fault(five, "crawled", trouble)
 
 
 @pytest.mark.slow
@@ -90,24 +90,24 @@ def test_writes_succeed_during_a_flood_of_requests(five: Cluster) -> None:
     attempts = count()
 
     def users_are_served() -> bool:
-        with Users(five.addresses, f"after-{next(attempts)}") as users:
+        with BackgroundClients(five.addresses, f"after-{next(attempts)}") as users:
             return users.served(100)
 
     eventually("users are served as before", users_are_served)
     with Link(five.address(1)) as link:
-        wait_until_hints_are_home(link)
-        assert differing(link, [f"bench:user{number:012}" for number in range(300)]) == []
+        wait_until_hints_are_delivered(link)
+        assert differing_keys(link, [f"bench:user{number:012}" for number in range(300)]) == []
     assert "this is a bug" not in five.logs()
 
 
 def test_hints_survive_a_restart_of_their_fallbacks(five: Cluster) -> None:
     """The replica is killed, every holder of its hints restarts, and the replica returns. No client reads meanwhile."""
 
-    def trouble(users: Users) -> None:
+    def trouble(users: BackgroundClients) -> None:
         five.node(5).kill()
         users.wait_for(300)
 
-    with Users(five.addresses, "kept") as users:
+    with BackgroundClients(five.addresses, "kept") as users:
         trouble(users)
     with Link(five.address(1)) as link:
         kept = sum(
@@ -123,5 +123,5 @@ def test_hints_survive_a_restart_of_their_fallbacks(five: Cluster) -> None:
     five.wait_ready(1, 2, 3, 4)
     five.restart(5)
     with Link(five.address(1)) as link:
-        wait_until_hints_are_home(link)
-        assert differing(link, [f"kept:{key}" for key in users.written]) == []
+        wait_until_hints_are_delivered(link)
+        assert differing_keys(link, [f"kept:{key}" for key in users.written]) == []

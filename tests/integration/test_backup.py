@@ -52,7 +52,7 @@ def fill(link: Link) -> None:
     link.command("SET", "b:large", bytes(7 * MIB))
 
 
-def state(cluster: Cluster) -> dict[bytes, Any]:
+def visible_state(cluster: Cluster) -> dict[bytes, Any]:
     """What clients can see of each key: siblings with types and times, context, expiry."""
     with Link(cluster.address()) as link:
         return {name: (link.command("KV.GET", name), link.command("PEXPIRETIME", name)) for name in NAMES}
@@ -81,7 +81,7 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
     assert (code, document["complete"], document["covered"]) == (5, False, True)
     assert "n3" in document["nodes"] and document["nodes"]["n3"]["state"] == "failed"
     cluster.restart(3)
-    before = state(cluster)
+    before = visible_state(cluster)
     code, document = backup(cluster, tmp_path / "whole")
     assert (code, document["complete"]) == (0, True)
     cluster.kill_all()
@@ -96,7 +96,7 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
         with Link(other.address()) as link:
             assert link.document("KV.USERS") == users
             assert link.command("AUTH", "shop", password)
-        assert state(other) == before
+        assert visible_state(other) == before
         assert json.loads(other.cli("bucket", "show", "lww", "--json").stdout)["ttl"] == 9000
         wide = json.loads(other.cli("bucket", "show", "wide", "--json").stdout)
         assert (wide["ttl"], wide["w"]) == (60, min(nodes, 3))
@@ -105,7 +105,7 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
         assert other.cli("user", "delete", "shop").returncode == 0
         again = other.cli("restore", str(tmp_path / folder), "--merge")
         assert again.returncode == 0 and b"has no users" in again.stdout and b"added users" not in again.stdout
-        assert state(other) == before
+        assert visible_state(other) == before
         other.close()
 
 
@@ -148,7 +148,7 @@ def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_pat
     done = other.cli("restore", str(folder), "--merge")
     assert done.returncode == 0 and b"the part of n2" in done.stderr
     assert json.loads(other.cli("bucket", "show", "lww", "--json").stdout)["conflicts"] == "lww"
-    assert state(other) == state(cluster)
+    assert visible_state(other) == visible_state(cluster)
     shutil.rmtree(folder / third["id"] / "n1")
     done = run_cli("backup", "verify", str(folder))
     assert done.returncode == 1 and b"n1: its part is missing" in done.stdout

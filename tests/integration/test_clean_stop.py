@@ -1,7 +1,7 @@
 """A stopping node neither uses its store nor logs after it has logged "stopped".
 
 Each case stops a node in the middle of another kind of background work, all of which has timers and unfinished
-protocols by then (`node_stopped_at_work`).
+protocols by then (`node_stopped_during_work`).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import pytest
 from quorate.cli.connections.link import Link
 from quorate.interface.reports.documents import hints_document
 from tests.conftest import Cluster, NodeProcess
-from tests.patience import answered
-from tests.settled import eventually, wait_for_all
+from tests.patience import retry_until_answered
+from tests.settled import eventually, wait_until_all_connected
 
 pytestmark = pytest.mark.integration
 
@@ -28,7 +28,7 @@ RECORDS = 300
 def _wait_with_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
     begin()
     with Link(cluster.address(2)) as link:
-        wait_for_all(link, names=("n1", "n2", "n3"))
+        wait_until_all_connected(link, names=("n1", "n2", "n3"))
         cluster.node(3).kill()
         write(cluster)
         eventually("n2 keeps hints", lambda: bool(hints_document(link.document("KV.STATUS"))["nodes"]["n2"]["homes"]))
@@ -67,7 +67,7 @@ def test_a_node_does_nothing_after_it_logs_stopped(
     member = cluster.members[1]
     data, founding = cluster.plan.data_path(member), cluster.plan.cluster_path
     # The watched node replaces a class, which only the sources allow.
-    command = ["env", "QUORATE_PURE=1", sys.executable, "-m", "tests.integration.node_stopped_at_work", part]
+    command = ["env", "QUORATE_PURE=1", sys.executable, "-m", "tests.integration.node_stopped_during_work", part]
     watched = NodeProcess(
         [*command, "--name", member.name, "--data", str(data), "--cluster", str(founding)], Path(f"{data}-watched.log")
     )
@@ -95,4 +95,4 @@ def write(cluster: Cluster) -> None:
     """Write through n2, because the coordinator keeps the hints. A client would prefer the fastest node."""
     with Link(cluster.address(2), patience_ms=30_000) as link:
         for number in range(RECORDS):
-            answered(partial(link.command, "KV.PUT", f"b:k{number}", "v", write=True))
+            retry_until_answered(partial(link.command, "KV.PUT", f"b:k{number}", "v", write=True))

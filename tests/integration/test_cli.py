@@ -11,7 +11,7 @@ import pytest
 from quorate.server.cluster.identity import HTTP_OFFSET
 from tests.conftest import QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
 from tests.free_ports import free_ports
-from tests.patience import succeeded
+from tests.patience import retry_until_success
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -61,7 +61,9 @@ def test_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two(cl
     assert done.stderr == b"error: only 1 of the 2 required replicas answered the read (no answer from n2, n3)\n"
     assert cluster.cli("put", "b", "k", "w").returncode in (5, 6)
     cluster.restart(2)
-    assert succeeded(cluster, "get", "b", "other").stdout == b"v"  # n1 may count n2 as connected a moment later.
+    assert (
+        retry_until_success(cluster, "get", "b", "other").stdout == b"v"
+    )  # n1 may count n2 as connected a moment later.
 
 
 def test_commands_ask_for_a_missing_password(make_cluster: MakeCluster) -> None:

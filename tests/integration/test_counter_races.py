@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from tests.conftest import Cluster
-from tests.patience import answered, succeeded
+from tests.patience import retry_until_answered, retry_until_success
 
 pytestmark = pytest.mark.integration
 INCREMENTS = 100
@@ -26,7 +26,7 @@ def connect(cluster: Cluster, node: int) -> redis.Redis:
     return redis.Redis(host, int(port), socket_timeout=30)
 
 
-def take_by_context(client: redis.Redis, key: str) -> bytes | None:
+def reset_with_context(client: redis.Redis, key: str) -> bytes | None:
     """Read the counter, and later replace what was read by 0."""
     context, *_ = reply = client.execute_command("KV.GET", key)
     client.execute_command("KV.PUT", key, 0, "CTX", context)
@@ -44,13 +44,13 @@ def test_each_increment_is_returned_by_exactly_one_reset(
     shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
 ) -> None:
     """If the outcome of a reset is unknown, so is the sum. Such a race is repeated on a new key."""
-    succeeded(shared_cluster, "bucket", "set", f"races-{conflicts}", f"conflicts={conflicts}", "ttl=600")
-    answered(lambda: race(clients, f"races-{conflicts}:{uuid4()}", conflicts))
+    retry_until_success(shared_cluster, "bucket", "set", f"races-{conflicts}", f"conflicts={conflicts}", "ttl=600")
+    retry_until_answered(lambda: race(clients, f"races-{conflicts}:{uuid4()}", conflicts))
 
 
 def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
     resets = [lambda client: client.getset(key, 0), lambda client: client.getdel(key)]
-    resets.append(resets[0] if conflicts == "none" else lambda client: take_by_context(client, key))
+    resets.append(resets[0] if conflicts == "none" else lambda client: reset_with_context(client, key))
 
     def count(client: redis.Redis) -> None:
         for _ in range(INCREMENTS):
@@ -86,7 +86,7 @@ def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
 def test_no_edit_undoes_a_change_of_the_lifetime(
     shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
 ) -> None:
-    succeeded(shared_cluster, "bucket", "set", f"edits-{conflicts}", f"conflicts={conflicts}")
+    retry_until_success(shared_cluster, "bucket", "set", f"edits-{conflicts}", f"conflicts={conflicts}")
     with ThreadPoolExecutor(4) as pool:
         for turn in range(30):
             key, expires = f"edits-{conflicts}:{turn}", turn % 2 == 0

@@ -17,8 +17,8 @@ from quorate.adapters.storage.salvage import LOST_WRITES_NAME
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
-from tests.patience import succeeded
-from tests.unit.adapters.damaged_files import harm
+from tests.patience import retry_until_success
+from tests.unit.adapters.damaged_files import damage_file
 
 pytestmark = pytest.mark.integration
 
@@ -38,7 +38,7 @@ def until(holds: Callable[[], object]) -> None:
 
 def filled(cluster: Cluster) -> Path:
     """Write `VALUES`, and stop n1. Returns its store."""
-    succeeded(cluster, "bucket", "set", "decided", "conflicts=none")
+    retry_until_success(cluster, "bucket", "set", "decided", "conflicts=none")
     with Link(cluster.address()) as link:
         for name, value in VALUES.items():
             until(lambda: link.command("SET", name, value))  # noqa: B023 - it is called at once
@@ -71,7 +71,7 @@ def test_a_node_that_has_lost_records_and_its_metadata_heals(make_cluster: MakeC
     cluster = make_cluster(3)
     store = filled(cluster)
     *others, records = tables(store)
-    harm(records, "flip")
+    damage_file(records, "flip")
     for table in others:
         table.unlink()
     cluster.node(1).start()
@@ -86,7 +86,7 @@ def test_a_node_that_has_lost_records_and_its_metadata_heals(make_cluster: MakeC
 def test_a_lone_node_keeps_its_other_keys_and_does_not_report_lost_keys_as_absent(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(1)
     store = filled(cluster)
-    harm(tables(store)[-1], "flip")
+    damage_file(tables(store)[-1], "flip")
     cluster.node(1).start()
     until(lambda: answers(cluster) and (store / "damaged").exists())
     until(lambda: "may be lost" in notice(cluster))
@@ -113,7 +113,7 @@ def test_a_lone_node_serves_no_stale_value_until_the_operator_accepts_its_lost_w
     cluster.node(1).kill()
     written_ns = high_water_mark_file(store).stat().st_mtime_ns
     until(lambda: time.time_ns() > written_ns + 20_000_000)  # File timestamps have a coarse resolution.
-    harm(max(store.glob("rocksdb/*.log")), how)
+    damage_file(max(store.glob("rocksdb/*.log")), how)
     for _ in range(2):
         done = run_cli("start", "--data", str(store.parent))
         assert done.returncode == 1 and LOST_WRITES_NAME in done.stderr.decode()

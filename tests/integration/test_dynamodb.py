@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from tests.boto_clients import SESSION, STREAM, options, records
 from tests.conftest import Cluster, MakeCluster
-from tests.patience import succeeded
+from tests.patience import retry_until_success
 from tests.unit.table_cluster import definition, item
 
 pytestmark = pytest.mark.integration
@@ -33,7 +33,7 @@ def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster
     assert shared_cluster.cli("import", "plain", str(file), "--key", "pk").returncode == 0
     assert json.loads(shared_cluster.cli("get", "plain", "Zoë").stdout) == {"pk": "Zoë", "n": 1.5, "l": [None, [1, 2]]}
     assert shared_cluster.cli("export", "dynamodb.loaded", str(tmp_path / "export")).returncode == 0
-    succeeded(shared_cluster, "bucket", "set", "dynamodb.copy", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "dynamodb.copy", "conflicts=none")
     assert shared_cluster.cli("import", "dynamodb.copy", str(tmp_path / "export")).returncode == 0
     assert client.get_item(TableName="copy", Key=item(pk="Zoë"))["Item"] == items[0]
 
@@ -78,8 +78,8 @@ def test_an_imported_table_reuses_no_stream_position(make_cluster: MakeCluster, 
     old = client.create_table(**definition(**STREAM))["TableDescription"]["LatestStreamArn"]
     bucket, backups, export = "dynamodb.things", str(tmp_path / "backups"), str(tmp_path / "things.jsonl")
     client.put_item(TableName="things", Item=item(pk="saved"))
-    succeeded(cluster, "backup", backups)
-    succeeded(cluster, "export", bucket, export)
+    retry_until_success(cluster, "backup", backups)
+    retry_until_success(cluster, "export", bucket, export)
     client.put_item(TableName="things", Item=item(pk="undone"))
 
     def keys(arn: str) -> list[str]:
@@ -90,14 +90,14 @@ def test_an_imported_table_reuses_no_stream_position(make_cluster: MakeCluster, 
         client.put_item(TableName="things", Item=item(pk="later"))
         assert (keys(old), keys(new)) == (["saved"], ["later"])
 
-    succeeded(cluster, "restore", backups, "--replace")
+    retry_until_success(cluster, "restore", backups, "--replace")
     check_new_stream()
-    succeeded(cluster, "bucket", "rollback", bucket)
+    retry_until_success(cluster, "bucket", "rollback", bucket)
     assert keys(old) == ["saved", "undone"]
     for command in (("restore", backups, "--replace", "--bucket", bucket), ("bucket", "load", bucket, export)):
-        succeeded(cluster, *command)
+        retry_until_success(cluster, *command)
         check_new_stream()
     for command in (("restore", backups, "--bucket", bucket), ("import", bucket, export)):
         client.delete_table(TableName="things")
-        succeeded(cluster, *command)
+        retry_until_success(cluster, *command)
         check_new_stream()

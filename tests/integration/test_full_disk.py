@@ -14,7 +14,7 @@ import pytest
 from quorate.base.errors import Unavailable
 from quorate.cli.connections.link import Link
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
-from tests.patience import answered
+from tests.patience import retry_until_answered
 
 pytestmark = pytest.mark.integration
 
@@ -56,10 +56,10 @@ def test_a_full_node_serves_reads_restarts_and_gets_its_space_back(on_small_disk
         keys += fill(link)
         if way == "keys":
             for key in keys:
-                answered(lambda: link.command("DEL", key))  # noqa: B023
+                retry_until_answered(lambda: link.command("DEL", key))  # noqa: B023
         else:
             cluster.output("bucket", "delete", "logs", "--yes")
         ends_s = time.monotonic() + EVENT_TIMEOUT_S
         while cluster.document("compact")["nodes"]["n1"]["bytes"] > 5_000_000:
             assert time.monotonic() < ends_s
-        assert answered(lambda: link.command("SET", "logs:again", "v")) == b"OK"
+        assert retry_until_answered(lambda: link.command("SET", "logs:again", "v")) == b"OK"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import EVENT_TIMEOUT_S, MakeCluster, run_cli
-from tests.crowds import FILES_MAX, VALUE, crowd, many_files_here
+from tests.crowds import FILES_MAX, VALUE, many_files_here, open_many_connections
 from tests.http_requests import ask
 from tests.settled import eventually
 
@@ -102,8 +102,8 @@ def test_ten_times_more_http_connections_than_the_open_file_limit_do_not_harm_th
     assert early.getresponse().read().startswith(b"{")
     with contextlib.ExitStack() as stack:
         for group in range(10):
-            crowd(http_address, FILES_MAX // 2, stack)
-            crowd(cluster.address(1), FILES_MAX // 2, stack)
+            open_many_connections(http_address, FILES_MAX // 2, stack)
+            open_many_connections(cluster.address(1), FILES_MAX // 2, stack)
             for index in range(10):
                 early.request("PUT", f"/v1/buckets/files/keys/{group}-{index}", VALUE)
                 response = early.getresponse()

@@ -27,7 +27,7 @@ SLOWLY = ("--batch", "1")
 StartImport = Callable[..., subprocess.Popen[bytes]]
 
 
-def packages(count: int) -> list[dict[str, Any]]:
+def package_rows(count: int) -> list[dict[str, Any]]:
     """Records like a package index: several fields, most of them short, a few of tens of KB."""
     source = random.Random(7)
     return [
@@ -99,7 +99,7 @@ def wait_for_progress(path: Path, process: subprocess.Popen[bytes], beyond: int 
 
 def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tmp_path: Path) -> None:
     cluster = shared_cluster
-    rows = packages(ROWS)
+    rows = package_rows(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     done = cluster.cli("import", "packages", str(tmp_path / "p.jsonl"), "--key", "Package", "--json")
     assert done.returncode == 0, done.stderr.decode()
@@ -118,7 +118,7 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     """All nodes are killed together, twice. The importer waits for them, and continues automatically."""
-    rows = packages(ROWS)
+    rows = package_rows(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
     done_before = 0
@@ -139,7 +139,7 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
 
 def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, start_import: StartImport) -> None:
     """Changes that clients have made since the interruption stay."""
-    rows = packages(ROWS)
+    rows = package_rows(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
     line = wait_for_progress(tmp_path / "p.jsonl", process)
@@ -162,7 +162,7 @@ def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, st
 def test_an_interrupted_importer_reports_its_position(
     make_cluster: MakeCluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    write_rows(tmp_path / "p.jsonl", packages(ROWS))
+    write_rows(tmp_path / "p.jsonl", package_rows(ROWS))
     process = start_import(make_cluster(1), tmp_path / "p.jsonl", *SLOWLY)
     wait_for_progress(tmp_path / "p.jsonl", process)
     process.send_signal(signal.SIGINT)
@@ -176,7 +176,7 @@ def test_an_interrupted_importer_reports_its_position(
 def test_an_importer_without_a_cluster_stops_with_5_and_keeps_its_journal(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    rows = packages(ROWS)
+    rows = package_rows(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)
     process = start_import(cluster, tmp_path / "p.jsonl", "--patience", "1", *SLOWLY)
     wait_for_progress(tmp_path / "p.jsonl", process)
@@ -216,7 +216,7 @@ def test_a_csv_file_is_imported(shared_cluster: Cluster, tmp_path: Path) -> None
     assert b"The columns are: email, name" in shared_cluster.cli("import", "people", str(path), "--key", "id").stderr
 
 
-def held(bucket: quorate.Bucket, key: str | bytes) -> list[tuple[bytes, str, int]]:
+def values_and_expiries(bucket: quorate.Bucket, key: str | bytes) -> list[tuple[bytes, str, int]]:
     """The values of a key, and when each expires, in an order that does not depend on the bucket."""
     return sorted((each.data, each.content_type, each.expires_ms) for each in bucket.get(key).siblings)
 
@@ -250,7 +250,7 @@ def test_an_import_restores_what_was_exported(shared_cluster: Cluster, tmp_path:
         assert sorted(restored.keys()) == sorted(odd.keys())
         assert len(restored.get("siblings")) == 3 and len(restored.get("twins")) == 2
         for key in list(odd.keys()):
-            assert held(restored, key) == held(odd, key), key
+            assert values_and_expiries(restored, key) == values_and_expiries(odd, key), key
         assert restored.get("hyperloglog").value["count"] == 3
         assert restored.map("map").all() == odd.map("map").all()
 

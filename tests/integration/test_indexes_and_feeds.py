@@ -19,21 +19,21 @@ from quorate import aio
 from quorate.cli.connections.link import Link
 from quorate.client import asynchronous_indexes
 from tests.conftest import Cluster, MakeCluster
-from tests.patience import answered, succeeded
+from tests.patience import retry_until_answered, retry_until_success
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 
 def run(cluster: Cluster, *arguments: object) -> list[str]:
-    return succeeded(cluster, *map(str, arguments)).stdout.decode().splitlines()
+    return retry_until_success(cluster, *map(str, arguments)).stdout.decode().splitlines()
 
 
 def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, **headers: str) -> Any:
     url = f"http://{cluster.members[0].http_address}/v1/buckets/users/{path}"
     data = None if body is None else json.dumps(body).encode()
     request = Request(url, data, {"Content-Type": "application/json", **headers}, method=method)
-    return answered(lambda: build_opener(ProxyHandler({})).open(request, timeout=60))
+    return retry_until_answered(lambda: build_opener(ProxyHandler({})).open(request, timeout=60))
 
 
 def events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
@@ -59,7 +59,7 @@ def check_partial_results(cluster, users):
     with http(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
         assert next(line for line in stream if line.startswith(b"event: ")) == b"event: incomplete\n"
     for arguments in (("index", "query", "users", "age"), ("watch", "users", "--all", "--once")):
-        done = succeeded(cluster, *arguments, "--partial")
+        done = retry_until_success(cluster, *arguments, "--partial")
         assert b"grace" in done.stdout and b"may be missing" in done.stderr
 
 

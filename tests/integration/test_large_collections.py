@@ -11,7 +11,7 @@ from redis import Redis
 
 from quorate.base.limits import ELEMENTS_BYTES_MAX, KIB
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster
-from tests.patience import answered
+from tests.patience import retry_until_answered
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -25,12 +25,12 @@ def connected(cluster: Cluster) -> Redis:
 
 def contents(redis: Redis, bucket: str) -> list[Any]:
     return [
-        answered(lambda: redis.lrange(f"{bucket}:list", 0, -1)),
-        answered(lambda: redis.hgetall(f"{bucket}:hash")),
-        answered(lambda: redis.ttl(f"{bucket}:hash")) > 0,
-        answered(lambda: redis.zrange(f"{bucket}:ranks", 0, -1, withscores=True)),
-        answered(lambda: redis.xrange(f"{bucket}:stream")),
-        answered(lambda: redis.xpending(f"{bucket}:stream", "workers")),
+        retry_until_answered(lambda: redis.lrange(f"{bucket}:list", 0, -1)),
+        retry_until_answered(lambda: redis.hgetall(f"{bucket}:hash")),
+        retry_until_answered(lambda: redis.ttl(f"{bucket}:hash")) > 0,
+        retry_until_answered(lambda: redis.zrange(f"{bucket}:ranks", 0, -1, withscores=True)),
+        retry_until_answered(lambda: redis.xrange(f"{bucket}:stream")),
+        retry_until_answered(lambda: redis.xpending(f"{bucket}:stream", "workers")),
     ]
 
 
@@ -66,5 +66,5 @@ def test_large_collections_are_restored_from_a_backup_and_from_an_export(
     other = make_cluster(3)
     assert json.loads(run(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
     with Redis.from_url(f"redis://{other.address(2)}", socket_timeout=EVENT_TIMEOUT_S) as redis:
-        assert answered(lambda: redis.llen("b:list")) == COUNT
+        assert retry_until_answered(lambda: redis.llen("b:list")) == COUNT
         assert contents(redis, "b") == before

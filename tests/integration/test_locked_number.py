@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import Cluster
-from tests.integration.locked_number import Story
+from tests.integration.locked_number import LockTrial
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -16,7 +16,7 @@ CLIENTS = 12
 
 
 def test_a_counter_protected_by_a_lock_loses_no_increment(cluster: Cluster, tmp_path: Path) -> None:
-    story = Story(cluster, tmp_path / "number", CLIENTS)
+    story = LockTrial(cluster, tmp_path / "number", CLIENTS)
     story.run(troubles=25)
     assert story.lost == 0
     assert 0 <= story.unreported <= story.happened["clients killed"] + CLIENTS

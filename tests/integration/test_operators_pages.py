@@ -1,6 +1,6 @@
 """Every `sh` block in docs/operate runs, in the order of its page, on a cluster of three nodes.
 
-`shell` blocks need root or hosts of their own. test_operators_story.py and test_hosts_page.py run the main ones.
+`shell` blocks need root or hosts of their own. test_operator_walkthrough.py and test_hosts_page.py run the main ones.
 
 The pages show a cluster on 10.0.0.1 to 10.0.0.3 whose nodes run as services. Here, its addresses and paths are replaced
 by those of the cluster under test, and a node is restarted by the test instead of by systemd.
@@ -33,7 +33,7 @@ def scripts(page: Path) -> list[str]:
     return [part for part in parts if part]
 
 
-def here(command: str, cluster: Cluster, etc: Path) -> str:
+def adapt_command(command: str, cluster: Cluster, etc: Path) -> str:
     """Adapt `command` to the cluster under test, whose first node has the host 127.0.0.1."""
 
     def address(found: re.Match[str]) -> str:
@@ -44,7 +44,7 @@ def here(command: str, cluster: Cluster, etc: Path) -> str:
     return command.replace("/var/lib/quorate", str(cluster.plan.path / "n1"))
 
 
-def with_program(folder: Path) -> dict[str, str]:
+def environment_with_quorate(folder: Path) -> dict[str, str]:
     """Put a `quorate` command into `folder`, and return an environment that finds it."""
     program = folder / "quorate"
     program.write_text(f'#!/bin/sh\nexec {sys.executable} -m quorate.cli.main "$@"\n')
@@ -60,14 +60,14 @@ def test_the_operator_pages_contain_commands() -> None:
 def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "quorate.toml").write_text('log_format = "json"\n')
     (tmp_path / "secrets").write_text(f"QUORATE_SECRET={shared_cluster.plan.cluster.secret}\n")
-    environment = {**with_program(tmp_path), "QUORATE_NODE": ",".join(shared_cluster.addresses)}
+    environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": ",".join(shared_cluster.addresses)}
     for script in scripts(page):
         if script == RESTART:
             assert shared_cluster.node(1).terminate() == 0
             shared_cluster.restart(1)
             continue
         done = subprocess.run(
-            ["bash", "-ec", here(script, shared_cluster, tmp_path)],
+            ["bash", "-ec", adapt_command(script, shared_cluster, tmp_path)],
             env=environment, cwd=tmp_path, capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True,
         )  # fmt: skip
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
@@ -76,7 +76,7 @@ def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Clus
 def test_tls_can_be_tried_on_one_computer(tmp_path: Path) -> None:
     base_port = free_base_port()
     client, http, peer = (f"127.0.0.1:{base_port + offset}" for offset in (1, 101, 201))
-    environment = {**with_program(tmp_path), "QUORATE_NODE": client}
+    environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": client}
     issue_certificates(tmp_path)
     (trial,) = blocks_in("console", DOCS / "operate" / "tls.md")
     start, *commands = re.findall(r"^\$ (.*)$", trial, re.MULTILINE)

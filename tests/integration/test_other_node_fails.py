@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.conftest import MakeCluster
-from tests.patience import succeeded
+from tests.patience import retry_until_success
 
 pytestmark = pytest.mark.integration
 
@@ -53,7 +53,7 @@ def wait_until_it_serves(client: redis.Redis) -> None:
 @pytest.mark.parametrize("fault", ["kill", "stop", pytest.param("terminate", marks=pytest.mark.slow)])
 def test_clients_get_no_errors_and_exact_totals_when_another_node_fails(make_cluster: MakeCluster, fault: str) -> None:
     cluster = make_cluster(patient=True)  # Each write needs both survivors, and either may stall.
-    succeeded(cluster, "bucket", "set", "safe", "conflicts=none")
+    retry_until_success(cluster, "bucket", "set", "safe", "conflicts=none")
     clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]
     under_way = Event()
     with clients[0], clients[1], ThreadPoolExecutor(WORKERS) as pool:

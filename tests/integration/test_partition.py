@@ -31,7 +31,7 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster
 from tests.programs import need
-from tests.settled import differing, eventually, wait_for_all, wait_until_hints_are_home
+from tests.settled import differing_keys, eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
 
@@ -115,7 +115,7 @@ def sides() -> Iterator[tuple[Side, Side]]:
         right.remove()
 
 
-class Split(LocalCluster, frozen=True):
+class SplitCluster(LocalCluster, frozen=True):
     """Nodes 1 and 2 on the left, 3, 4 and 5 on the right."""
 
     left: str = ""
@@ -145,7 +145,7 @@ def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) ->
         for number, side in ((1, left), (2, left), (3, right), (4, right), (5, right))
     ]
     founding = found_cluster(new_id(), members, NodeConfiguration(partitions=64, engine="rocksdb", password=PASSWORD))
-    plan = Split(tmp_path_factory.mktemp("split") / "data", founding, True, left.name, right.name)
+    plan = SplitCluster(tmp_path_factory.mktemp("split") / "data", founding, True, left.name, right.name)
     write_cluster_file(plan.cluster_path, founding)
     cluster = Cluster(plan, patient=True)
     try:
@@ -179,12 +179,12 @@ def test_both_sides_of_a_partition_accept_writes_and_lose_none(sides: tuple[Side
 
     left.connect(right)
     right.connect(left)
-    wait_for_all(a, names=[member.name for member in split.members])
-    wait_until_hints_are_home(a)
+    wait_until_all_connected(a, names=[member.name for member in split.members])
+    wait_until_hints_are_delivered(a)
     news = [f"carts:new-{side}-{number}" for side in ("left", "right") for number in range(KEYS)]
     early = [f"carts:early-{side}-{number}" for side in ("left", "right") for number in range(5)]
     both = [f"carts:both-{number}" for number in range(KEYS)]
-    assert differing(a, news + early + both) == [], "handoff alone makes all replicas the same"
+    assert differing_keys(a, news + early + both) == [], "handoff alone makes all replicas the same"
     for key in news + early:
         assert values(b, key) == [key.split("-")[1].encode()]
     for number, key in enumerate(both):
@@ -204,7 +204,7 @@ def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple
     sets = [key for key in (f"pages:tags-{number}" for number in range(3 * KEYS)) if on_both_sides(a, key)]
     for key in sets:
         a.command("SADD", key, "base", *[f"old-{n}" for n in links], "disputed")
-    eventually("both sides have the sets", lambda: differing(a, sets) == [])
+    eventually("both sides have the sets", lambda: differing_keys(a, sets) == [])
 
     done, unknown = Counter[tuple[str, int]](), Counter[tuple[str, int]]()
 
@@ -236,9 +236,9 @@ def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple
     left.connect(right)
     right.connect(left)
     all_together(count)
-    wait_for_all(a, names=[member.name for member in split.members])
-    wait_until_hints_are_home(a)
-    assert differing(a, counters + sets) == []
+    wait_until_all_connected(a, names=[member.name for member in split.members])
+    wait_until_hints_are_delivered(a)
+    assert differing_keys(a, counters + sets) == []
     members = sorted([b"base", b"disputed", *[b"new-%d" % n for n in links]])
     for link in links.values():
         for key in counters:

@@ -85,7 +85,7 @@ def transfers(cluster: Cluster, node: int) -> dict[str, Any]:
     return document
 
 
-def held_plan(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> subprocess.Popen[bytes]:
+def begin_stalled_join(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> subprocess.Popen[bytes]:
     """Have n1 begin the join while the newcomer is stopped. Otherwise the plan could end before it is seen."""
     newcomer.process.stop()  # The members know the candidate, but it no longer receives any message.
     command = begin(cluster, 1)
@@ -97,7 +97,7 @@ def finished(cluster: Cluster, node: int) -> None:
     eventually("the plan ends", lambda: transfers(cluster, node)["plan"] is None)
 
 
-def names(cluster: Cluster, node: int) -> list[str]:
+def member_names(cluster: Cluster, node: int) -> list[str]:
     """Return the members according to a node, or none if it does not answer."""
     done = run_cli("members", "--json", "--node", cluster.members[node - 1].client_address)
     return [member["name"] for member in json.loads(done.stdout)["members"]] if done.returncode == 0 else []
@@ -105,7 +105,7 @@ def names(cluster: Cluster, node: int) -> list[str]:
 
 def test_a_killed_newcomer_resumes_its_join(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
-    command = held_plan(cluster, node, 2)
+    command = begin_stalled_join(cluster, node, 2)
     node.process.cont()
     node.process.wait_for("ready")
     node.process.kill()
@@ -117,13 +117,13 @@ def test_a_killed_newcomer_resumes_its_join(joining: tuple[Cluster, Newcomer, Wr
     node.start()
     finished(cluster, 2)
     assert command.wait() == 0
-    assert names(cluster, 3) == ["n1", "n2", "n3", "n4"]
+    assert member_names(cluster, 3) == ["n1", "n2", "n3", "n4"]
     writer.check()
 
 
 def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
-    command = held_plan(cluster, node, 2)
+    command = begin_stalled_join(cluster, node, 2)
     node.process.kill()
     for number in range(20):
         writer.put(f"key{number}")
@@ -133,10 +133,10 @@ def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tup
     aborted = cluster.cli("abort", "--json", node=2)
     assert aborted.returncode == 0, aborted.stderr
     assert command.wait() != 0, "the join was not done, and says so"
-    assert names(cluster, 1) == ["n1", "n2", "n3"]
+    assert member_names(cluster, 1) == ["n1", "n2", "n3"]
     node.start(*node.flags, *cluster.options).wait_for("waiting")
     assert begin(cluster, 3).wait() == 0
-    assert names(cluster, 1) == ["n1", "n2", "n3", "n4"]
+    assert member_names(cluster, 1) == ["n1", "n2", "n3", "n4"]
     writer.check()
 
 
@@ -146,21 +146,21 @@ def test_a_plan_survives_the_death_of_its_proposer_or_of_a_data_source(
 ) -> None:
     """n1 is the node that the command was given to, n2 one of the sources."""
     cluster, node, writer = joining
-    held_plan(cluster, node, 3)
+    begin_stalled_join(cluster, node, 3)
     node.process.cont()
     cluster.node(victim).kill()
     for number in range(20):
         writer.put(f"key{number}")
     cluster.node(victim).start()
     finished(cluster, 3)
-    eventually("all go by the same ring", lambda: names(cluster, victim) == ["n1", "n2", "n3", "n4"])
+    eventually("all go by the same ring", lambda: member_names(cluster, victim) == ["n1", "n2", "n3", "n4"])
     writer.check()
 
 
 @pytest.mark.slow
 def test_a_plan_survives_the_death_of_a_node_between_its_stages(joining: tuple[Cluster, Newcomer, Writer]) -> None:
     cluster, node, writer = joining
-    held_plan(cluster, node, 3)
+    begin_stalled_join(cluster, node, 3)
     node.process.cont()
     deadline = time.monotonic() + PLAN_TIMEOUT_S
     while time.monotonic() < deadline and transfers(cluster, 3).get("stage") in ("connect", "read old"):
@@ -170,5 +170,5 @@ def test_a_plan_survives_the_death_of_a_node_between_its_stages(joining: tuple[C
         writer.put(f"key{number}")
     finished(cluster, 3)
     cluster.node(1).start()
-    eventually("it has learned of it", lambda: names(cluster, 1) == ["n1", "n2", "n3", "n4"])
+    eventually("it has learned of it", lambda: member_names(cluster, 1) == ["n1", "n2", "n3", "n4"])
     writer.check()

@@ -19,7 +19,7 @@ from quorate.cli.import_export.redis.source import Source
 from quorate.cli.main import run
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
 from tests.free_ports import free_ports
-from tests.patience import succeeded
+from tests.patience import retry_until_success
 from tests.programs import find
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("redis-server")]
@@ -106,7 +106,7 @@ def test_all_types_arrive_and_a_second_run_catches_up(
     code, result = run_import(f"redis://127.0.0.1:{port}")
     rejects = [json.loads(line) for line in Path(result["rejects_file"]).read_text().splitlines()]
     assert (code, {row["key"] for row in rejects}) == (1, {"all:list", "all:stream", "all:empty"})
-    succeeded(shared_cluster, "bucket", "set", "all", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "all", "conflicts=none")
     redis.delete("plain")
     redis.srem("wide:set", 7)
     redis.config_set("requirepass", "p@ss")
@@ -167,7 +167,7 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
     redis, port = start_redis()
     redis.rpush("queue:a", "x", "y")
     redis.set("queue:large", b"x" * 3_000_000)
-    succeeded(shared_cluster, "bucket", "set", "queue", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "queue", "conflicts=none")
     each, lost = Server.pipeline_commands, []
 
     def losing_a_reply(self: Server, commands: Iterable[Command], *window: int) -> Iterator[Any]:
@@ -190,7 +190,7 @@ def test_collections_with_large_members_arrive(
     (redis, port), values = start_redis(), [b"%05d" % number * 45_000 for number in range(40)]
     redis.hset("heavy:hash", mapping=dict(enumerate(values)))
     redis.rpush("heavy:list", *values)
-    succeeded(shared_cluster, "bucket", "set", "heavy", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "heavy", "conflicts=none")
     code, result = run_import(f"redis://127.0.0.1:{port}")
     assert (code, result["compared"]) == (0, 2)
     copy = client_of(shared_cluster)
@@ -226,7 +226,7 @@ def test_a_cache_that_is_nearly_full_loses_no_key(
         redis.hset("cache:hash", str(number), value)
         redis.rpush("cache:list", value)
     redis.config_set("maxmemory", redis.info()["used_memory"] + 1_500_000)
-    succeeded(shared_cluster, "bucket", "set", "cache", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "cache", "conflicts=none")
     code, result = run_import(f"redis://127.0.0.1:{port}", "--batch", "64")
     assert (code, result["compared"], redis.info()["evicted_keys"]) == (0, 27, 0)
 
@@ -290,7 +290,7 @@ def test_tls_errors_name_the_option_that_helps(start_redis: StartRedis, run_impo
 @pytest.mark.needs("redis-server-8")
 def test_fields_keep_their_ttls(shared_cluster: Cluster, start_redis: StartRedis, run_import: Import) -> None:
     (source, port), target = start_redis(program="redis-server-8"), client_of(shared_cluster)
-    succeeded(shared_cluster, "bucket", "set", "tokens", "conflicts=none")
+    retry_until_success(shared_cluster, "bucket", "set", "tokens", "conflicts=none")
     source.hset("tokens:eve", mapping={"phone": "p", "laptop": "l"})
     source.hpexpireat("tokens:eve", 4_000_000_000_123, "phone")
     assert run_import(f"redis://127.0.0.1:{port}/0")[0] == 0

@@ -11,7 +11,7 @@ import pytest
 import quorate
 from quorate.cli.connections.link import Link
 from tests.conftest import MakeCluster
-from tests.settled import eventually, wait_for_all, wait_until_hints_are_home
+from tests.settled import eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
 
@@ -56,7 +56,7 @@ def test_without_replicas_puts_are_accepted_and_removals_are_refused(make_cluste
     for number in replicas:
         cluster.restart(number)
     with Link(fallback.client_address) as link:
-        wait_for_all(link, names=[member.name for member in cluster.members])
-        wait_until_hints_are_home(link)
+        wait_until_all_connected(link, names=[member.name for member in cluster.members])
+        wait_until_hints_are_delivered(link)
     with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
         assert db.bucket("b").get("k", r=3).value == b"new"

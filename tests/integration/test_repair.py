@@ -13,7 +13,7 @@ from quorate.base.ports import Space, WriteOperation
 from quorate.cli.connections.link import Link
 from quorate.dynamo.store.journal import PREFIX
 from tests.conftest import MakeCluster
-from tests.settled import differing, eventually, wait_until_hints_are_home
+from tests.settled import differing_keys, eventually, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
 
@@ -28,8 +28,8 @@ def test_repair_restores_lost_and_corrupted_records(make_cluster: MakeCluster) -
     done = cluster.cli("import", "b", str(path), "--key", "id")
     assert done.returncode == 0, done.stderr.decode()
     with Link(cluster.address()) as link:  # Otherwise n2 could get a lost record from a hint.
-        eventually("n2 has all keys", lambda: differing(link, [f"b:k{number}" for number in range(KEYS)]) == [])
-        wait_until_hints_are_home(link)
+        eventually("n2 has all keys", lambda: differing_keys(link, [f"b:k{number}" for number in range(KEYS)]) == [])
+        wait_until_hints_are_delivered(link)
     cluster.node(2).terminate()
     engine = RocksDbEngine(
         cluster.plan.data_path(cluster.plan.cluster.ring.members[1]) / "store", lambda callback: None

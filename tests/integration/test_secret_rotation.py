@@ -8,14 +8,14 @@ import pytest
 from redis.cluster import RedisCluster
 
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file
-from tests.background_load import Repeated, Users
+from tests.background_load import BackgroundClients, Repeated
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster, run_cli
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 
-def kept(cluster: Cluster, number: int) -> ClusterFile:
+def stored_secrets(cluster: Cluster, number: int) -> ClusterFile:
     """Return what the node has stored in its directory."""
     found = read_cluster_file(cluster.plan.path / f"n{number}" / "cluster.json")
     assert found is not None
@@ -24,14 +24,18 @@ def kept(cluster: Cluster, number: int) -> ClusterFile:
 
 def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(patient=True)
-    before = kept(cluster, 1)
+    before = stored_secrets(cluster, 1)
     foreign = RedisCluster(host="127.0.0.1", port=int(cluster.address(1).rpartition(":")[2]))
 
     def use_redis_py(number: int) -> None:
         foreign.set(f"foreign:{number}", number)
         assert foreign.get(f"foreign:{number}") == str(number).encode()
 
-    with Users(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users, foreign, Repeated(use_redis_py) as others:
+    with (
+        BackgroundClients(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users,
+        foreign,
+        Repeated(use_redis_py) as others,
+    ):
         users.wait_for(100)
         others.go_on()
         rotated = cluster.cli("secret", "rotate", "--json", node=2)
@@ -40,8 +44,11 @@ def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> No
         users.wait_for(100)
         others.go_on()
     assert users.failures == [] == others.failures
-    eventually("all have the new key", lambda: len({kept(cluster, number).membership_key for number in (1, 2, 3)}) == 1)
-    after = kept(cluster, 1)
+    eventually(
+        "all have the new key",
+        lambda: len({stored_secrets(cluster, number).membership_key for number in (1, 2, 3)}) == 1,
+    )
+    after = stored_secrets(cluster, 1)
     assert after.secret != before.secret and after.membership_key != before.membership_key
     shown = run_cli("secret", "show", "--data", str(cluster.plan.path / "n1"))
     assert shown.stdout.decode().strip() == after.secret
@@ -74,4 +81,7 @@ def test_a_member_that_comes_back_during_the_rotation_takes_part(cluster: Cluste
     assert cluster.cli("secret", "rotate", "--timeout", "1").returncode == 5
     cluster.restart(3)
     assert cluster.cli("secret", "rotate").returncode == 0
-    eventually("it has the new key", lambda: kept(cluster, 3).membership_key == kept(cluster, 1).membership_key)
+    eventually(
+        "it has the new key",
+        lambda: stored_secrets(cluster, 3).membership_key == stored_secrets(cluster, 1).membership_key,
+    )

@@ -14,9 +14,9 @@ from quorate.dynamo.store.journal import checkpoint_key
 from quorate.dynamo.store.merkle import Forest, leaves_per_partition
 from quorate.storage.documents import opened
 from quorate.storage.envelope import unpack
-from tests.background_load import Users
+from tests.background_load import BackgroundClients
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
-from tests.settled import eventually, wait_for_all, wait_until_hints_are_home
+from tests.settled import eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
 
@@ -29,7 +29,7 @@ def ready_trees(link: Link) -> dict[str, int]:
     return {member["name"]: member["report"].get("trees", {"ready": 0})["ready"] for member in members}
 
 
-def stored_and_made(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
+def stored_and_computed_trees(path: Path, partitions: int) -> tuple[Forest, Forest, int]:
     """Return the trees that a clean stop saved under `path`, the trees computed from its records, and the record
     count."""
     leaf_count = leaves_per_partition(partitions)
@@ -53,22 +53,22 @@ def test_hash_trees_match_the_records_after_kills_during_writes(make_cluster: Ma
     cluster: Cluster = make_cluster(3, patient=True)
     partitions = len(cluster.plan.cluster.ring.owners)
     everyone = [member.name for member in cluster.members]
-    with Users(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users:
+    with BackgroundClients(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users:
         for kill in range(KILLS):
             users.wait_for(100)
             cluster.node(1 + kill).kill()
             users.wait_for(50)
             cluster.restart(1 + kill)
             with Link(cluster.address(1)) as link:
-                wait_for_all(link, names=everyone)
+                wait_until_all_connected(link, names=everyone)
         users.wait_for(100)
     with Link(cluster.address(1)) as link:
-        wait_until_hints_are_home(link)
+        wait_until_hints_are_delivered(link)
         eventually("all trees are ready", lambda: ready_trees(link) == dict.fromkeys(everyone, partitions))
     for member in cluster.members:
         assert cluster.node(member.number).terminate() == 0
     for member in cluster.members:
-        saved, made, records = stored_and_made(cluster.plan.data_path(member) / "store", partitions)
+        saved, made, records = stored_and_computed_trees(cluster.plan.data_path(member) / "store", partitions)
         assert records >= len(users.written), "every node has every key, and so the check had something to see"
         assert saved.roots == made.roots
         assert all(saved.leaves(partition) == made.leaves(partition) for partition in range(partitions))

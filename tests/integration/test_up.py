@@ -18,14 +18,16 @@ import pytest
 
 from quorate.cli.exit_codes import UNAVAILABLE
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port, run_cli
-from tests.integration.running_up import Up, wait_until_gone
+from tests.integration.running_up import UpProcess, wait_until_gone
 from tests.patience import run_patiently
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 
-def test_options_that_differ_from_the_existing_cluster_are_refused(up: Callable[..., Up], tmp_path: Path) -> None:
+def test_options_that_differ_from_the_existing_cluster_are_refused(
+    up: Callable[..., UpProcess], tmp_path: Path
+) -> None:
     running = up(free_base_port(), "--nodes", "1", "--engine", "memory")
     running.wait_for("ready")
     for options, words in (
@@ -40,7 +42,7 @@ def test_options_that_differ_from_the_existing_cluster_are_refused(up: Callable[
         assert b"leave " + options[0].encode() + b" out to resume it" in done.stderr
 
 
-def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[..., Up]) -> None:
+def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port())
     nodes = running.wait_for("ready")["nodes"]
     os.kill(running.pids["n2"], signal.SIGKILL)
@@ -65,7 +67,7 @@ def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[
         node.stdout.close()
 
 
-def test_up_exits_with_1_when_every_node_is_dead(up: Callable[..., Up]) -> None:
+def test_up_exits_with_1_when_every_node_is_dead(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     for pid in running.pids.values():
@@ -74,7 +76,7 @@ def test_up_exits_with_1_when_every_node_is_dead(up: Callable[..., Up]) -> None:
     assert "No node is left." in running.log()
 
 
-def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., Up]) -> None:
+def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     pids = list(running.pids.values())
@@ -83,7 +85,7 @@ def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., Up
         wait_until_gone(pid)
 
 
-def test_a_second_interrupt_kills_the_nodes(up: Callable[..., Up]) -> None:
+def test_a_second_interrupt_kills_the_nodes(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     os.kill(running.pids["n1"], signal.SIGSTOP)  # The paused node will never exit on its own.
@@ -123,7 +125,7 @@ def test_up_suggests_commands_to_try(tmp_path: Path) -> None:
     assert all(line.startswith("n1 │ ") for line in log.splitlines() if line[:1] == "n")
 
 
-def test_local_nodes_are_controlled_through_any_of_them(up: Callable[..., Up]) -> None:
+def test_local_nodes_are_controlled_through_any_of_them(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "3")
     addresses = running.wait_for("ready")["nodes"]
 

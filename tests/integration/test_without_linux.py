@@ -15,7 +15,7 @@ import pytest
 from quorate.base.errors import Unavailable
 from quorate.cli.connections.link import Link
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, free_base_port
-from tests.integration.running_up import Up
+from tests.integration.running_up import UpProcess
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -38,8 +38,8 @@ def command(*arguments: str) -> str:
 
 
 @contextmanager
-def running(data: Path, port: int, nodes: int) -> Iterator[Up]:
-    cluster = Up(data, port, "--nodes", str(nodes))
+def running(data: Path, port: int, nodes: int) -> Iterator[UpProcess]:
+    cluster = UpProcess(data, port, "--nodes", str(nodes))
     try:
         cluster.wait_for("ready")
         yield cluster

@@ -14,7 +14,7 @@ import pytest
 
 from quorate.cli.nodes.local_cluster import base_port
 from tests.conftest import EVENT_TIMEOUT_S, QUORATE, MakeCluster, NodeProcess, free_base_port, run_cli
-from tests.integration.running_up import Up, wait_until_gone
+from tests.integration.running_up import UpProcess, wait_until_gone
 from tests.patience import make_patient, run_patiently
 from tests.settled import eventually
 
@@ -155,7 +155,7 @@ def test_a_host_joins_in_one_plan_and_exits_after_it_has_left(
 
 
 @pytest.mark.slow
-def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., Up]) -> None:
+def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., UpProcess]) -> None:
     port = free_base_port()
     running = up(port, "--nodes", "3", "--workers", "2")
     nodes = running.wait_for("ready")["nodes"]
@@ -193,7 +193,9 @@ def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., Up]) -> No
     assert get(nodes["n3.2"], "later") == b"too"
 
 
-def test_a_one_host_cluster_keeps_one_copy_or_several_on_different_workers_if_asked(up: Callable[..., Up]) -> None:
+def test_a_one_host_cluster_keeps_one_copy_or_several_on_different_workers_if_asked(
+    up: Callable[..., UpProcess],
+) -> None:
     port = free_base_port()
     nodes = up(port, "--nodes", "1", "--workers", "3").wait_for("ready")["nodes"]
     make_patient(range(port + 1, port + 4))

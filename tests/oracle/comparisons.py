@@ -49,26 +49,26 @@ def _pairs(flat: list[Any]) -> list[Any]:
     return sorted(zip(flat[::2], flat[1::2], strict=True), key=repr)
 
 
-def of_one_type(redis: Any, quorate: Any) -> bool:
+def same_type(redis: Any, quorate: Any) -> bool:
     """Compare only the types of replies that are random, or specific to one server."""
     if isinstance(redis, Error | Typed):
         return equal(redis, quorate)
     return type(redis) is type(quorate)
 
 
-def as_many(redis: Any, quorate: Any) -> bool:
+def same_count_and_types(redis: Any, quorate: Any) -> bool:
     """Compare random elements of the same collection: their number and their types must match."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return [type(one) for one in redis] == [type(one) for one in quorate]
-    return of_one_type(redis, quorate)
+    return same_type(redis, quorate)
 
 
-def about_as_long(redis: Any, quorate: Any) -> bool:
+def similar_ttl(redis: Any, quorate: Any) -> bool:
     """Compare two TTLs or expiry times approximately."""
     return _within(redis, quorate, LIFETIMES_APART)
 
 
-def about_as_long_ms(redis: Any, quorate: Any) -> bool:
+def similar_ttl_ms(redis: Any, quorate: Any) -> bool:
     return _within(redis, quorate, 1000 * LIFETIMES_APART)
 
 
@@ -89,7 +89,7 @@ def _within(redis: Any, quorate: Any, most: int) -> bool:
     return equal(redis, quorate)
 
 
-def scanned(redis: Any, quorate: Any) -> bool:
+def same_scan_result(redis: Any, quorate: Any) -> bool:
     """[cursor, elements], of a scan that is complete in one reply."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return redis[0] == quorate[0] and in_any_order(redis[1], quorate[1])

@@ -45,7 +45,10 @@ class Mismatch:
 
     def __str__(self) -> str:
         commands = "\n".join(
-            [f"redis-cli{' -3' * (self.episode.protocol == 3)} {shown(step.arguments)}" for step in self.episode.steps]
+            [
+                f"redis-cli{' -3' * (self.episode.protocol == 3)} {as_cli_arguments(step.arguments)}"
+                for step in self.episode.steps
+            ]
         )
         pipelined = f" (pipelines of {self.episode.pipeline})" if self.episode.pipeline > 1 else ""
         return (
@@ -53,7 +56,7 @@ class Mismatch:
         )
 
 
-def shown(arguments: list[bytes]) -> str:
+def as_cli_arguments(arguments: list[bytes]) -> str:
     """Format a command as a shell's arguments to `redis-cli`."""
     return " ".join([_quoted(argument) for argument in arguments])
 
@@ -106,7 +109,7 @@ def _agree(step: Step, redis: Any, quorate: Any, compared: dict[bytes, Compariso
     return compared.get(step.arguments[0].upper(), equal)(redis, quorate)
 
 
-def shortened(mismatch: Mismatch, look: Callable[[Episode], Mismatch | None]) -> Mismatch:
+def shrink_episode(mismatch: Mismatch, look: Callable[[Episode], Mismatch | None]) -> Mismatch:
     """Remove commands, and the pipeline, as long as some reply still differs. Tries halves first, then smaller
     parts."""
     attempts = 0

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.oracle.episodes import Connect, shown
+from tests.oracle.episodes import Connect, as_cli_arguments
 from tests.oracle.known import CONDITIONAL, LINES
 from tests.oracle.replies import Error
 
@@ -37,5 +37,5 @@ def test_errors_begin_with_the_same_words_as_in_redis(connect: Connect, caplog: 
             if isinstance(wanted, Error) and wanted == reply:
                 compared.add(wanted.message)
                 if not reply.message.startswith((wanted.message, OTHER_WORDS.get(wanted.message, wanted.message))):
-                    different[wanted.message] = f"{shown(command)}: {reply.message}"
+                    different[wanted.message] = f"{as_cli_arguments(command)}: {reply.message}"
     assert len(compared) > 50 and different == {}

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from tests.oracle.episodes import shown
+from tests.oracle.episodes import as_cli_arguments
 from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
 from tests.oracle.replies import Typed
 from tests.oracle.sides import QuorateSide, RedisProcess, Side
@@ -71,7 +71,7 @@ def test_random_commands_publish_the_same_events_as_redis(sides: Sides, how: str
         sent = [[b"MULTI"], command, [b"EXISTS", b"k"], [b"EXEC"]] if how == "in MULTI" else [command]
         expected, seen = events_of(*theirs, *sent), events_of(ours, ours, *sent)
         names |= {name for name, _ in seen}
-        assert agree(command, expected, seen), f"{shown(command)}: {expected} in Redis, but {seen}"
+        assert agree(command, expected, seen), f"{as_cli_arguments(command)}: {expected} in Redis, but {seen}"
     assert len(names) > 20
 
 
@@ -126,5 +126,7 @@ def test_each_write_command_publishes_the_same_events_as_redis(sides: Sides, how
         if how == "in a script" and command is not restore:
             sent = [[b"EVAL", b"redis.call(unpack(ARGV))", b"0", *command]]
         expected = events_of(*theirs, *sent)
-        assert events_of(ours, ours, *sent) == expected, shown(command[:8])
-        assert expected or command[0] in (b"XACK", b"FLUSHDB", b"FLUSHALL"), f"{shown(command[:8])} changes nothing"
+        assert events_of(ours, ours, *sent) == expected, as_cli_arguments(command[:8])
+        assert expected or command[0] in (b"XACK", b"FLUSHDB", b"FLUSHALL"), (
+            f"{as_cli_arguments(command[:8])} changes nothing"
+        )

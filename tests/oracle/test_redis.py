@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.oracle.episodes import COMMANDS_EACH, Connect, first_mismatch, random_episode, shortened
+from tests.oracle.episodes import COMMANDS_EACH, Connect, first_mismatch, random_episode, shrink_episode
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES, REFUSED, REFUSED_ALWAYS
 from tests.sampling import seed_of_the_sources
 
@@ -44,5 +44,5 @@ def test_random_commands_get_the_replies_of_redis(
     for number in range(commands // COMMANDS_EACH):
         mismatch = first_mismatch(random_episode(random, known, refused), connect, COMPARED)
         if mismatch is not None:
-            shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, COMPARED))
+            shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, COMPARED))
             pytest.fail(f"seed {seed}, episode {number}: {shortest}", pytrace=False)

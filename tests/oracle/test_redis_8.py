@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES, REDIS_8
 
 REDIS = "redis-server-8"
@@ -23,4 +23,6 @@ def test_newer_commands_reply_as_in_redis(connect: Connect, seeds: range) -> Non
         random = Random(seed)
         episode = Episode([Step(random.choice(known).draw(random)) for _ in range(800)], 2 + seed % 2, 10)
         if mismatch := first_mismatch(episode, connect, COMPARED):
-            pytest.fail(str(shortened(mismatch, lambda one: first_mismatch(one, connect, COMPARED))), pytrace=False)
+            pytest.fail(
+                str(shrink_episode(mismatch, lambda one: first_mismatch(one, connect, COMPARED))), pytrace=False
+            )

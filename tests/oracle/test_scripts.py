@@ -11,8 +11,8 @@ import pytest
 from redis.lock import Lock
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from tests.oracle.comparisons import LIFETIME_MIN, Comparison, about_as_long_ms, equal
-from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.comparisons import LIFETIME_MIN, Comparison, equal, similar_ttl_ms
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
 from tests.oracle.known import COMPARED, CONDITIONAL, LINES
 from tests.oracle.words import Line
 
@@ -176,7 +176,7 @@ def test_functions_behave_as_in_redis(connect: Connect, protocol: int) -> None:
     check(Episode([Step([word.encode() for word in command]) for command in FUNCTIONS], protocol, 1), connect)
 
 
-def evaluated(command: list[bytes]) -> list[bytes]:
+def as_script(command: list[bytes]) -> list[bytes]:
     """The same command through a script."""
     known = ALL_COMMANDS[command[0].upper()]
     keys = known.keys(command) if known.arguments_min <= len(command) <= known.arguments_max else []
@@ -187,7 +187,7 @@ def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
     fit = [line for line in [*LINES, *CONDITIONAL] if _fits(line)]
     for seed in range(EPISODES):
         random = Random(seed)
-        steps = [Step(evaluated(random.choice(fit).draw(random))) for _ in range(COMMANDS_EACH)]
+        steps = [Step(as_script(random.choice(fit).draw(random))) for _ in range(COMMANDS_EACH)]
         check(Episode(steps, 2, random.choice((1, 10))), connect)
 
 
@@ -235,7 +235,7 @@ def check(episode: Episode, connect: Connect) -> None:
     compared: dict[bytes, Comparison] = {**COMPARED, b"EVAL": _same}
     mismatch = first_mismatch(episode, connect, compared)
     if mismatch is not None:
-        shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, compared))
+        shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, compared))
         pytest.fail(str(shortest), pytrace=False)
 
 
@@ -243,5 +243,5 @@ def _same(redis: Any, quorate: Any) -> bool:
     if isinstance(redis, list) and isinstance(quorate, list):
         return len(redis) == len(quorate) and all(map(_same, redis, quorate))
     if isinstance(redis, int) and redis > LIFETIME_MIN:
-        return about_as_long_ms(redis, quorate)
+        return similar_ttl_ms(redis, quorate)
     return equal(redis, quorate)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.oracle.comparisons import equal
-from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
 from tests.oracle.families.streams import but_for_times, without
 from tests.oracle.known import COMPARED, CONDITIONAL
 
@@ -37,7 +37,7 @@ def test_streams_reply_as_in_redis(connect: Connect, seeds: range) -> None:
             commands += [[b"MULTI"], *batch, [b"EXEC"]] if seed % 4 == 3 else batch
         mismatch = first_mismatch(Episode([Step(one) for one in commands], 2 + seed % 2, 10), connect, compared)
         if mismatch is not None:
-            shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, compared))
+            shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, compared))
             pytest.fail(f"seed {seed}: {shortest}", pytrace=False)
 
 

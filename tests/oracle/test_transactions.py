@@ -10,14 +10,14 @@ import pytest
 from tests.oracle.comparisons import (
     LIFETIME_MIN,
     Comparison,
-    about_as_long_ms,
-    as_many,
     equal,
     in_any_order,
-    of_one_type,
+    same_count_and_types,
     same_error,
+    same_type,
+    similar_ttl_ms,
 )
-from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shortened
+from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
 from tests.oracle.known import COMPARED, LINES
 from tests.oracle.replies import Error
 
@@ -25,7 +25,9 @@ pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redi
 
 EPISODES = 20
 BATCHES_EACH = 30
-_LINES = [line for line in LINES if COMPARED.get(line.text.split()[0].encode()) not in (as_many, of_one_type)]
+_LINES = [
+    line for line in LINES if COMPARED.get(line.text.split()[0].encode()) not in (same_count_and_types, same_type)
+]
 """The commands, except those whose replies are random."""
 _ON_ALL_KEYS = (b"SCAN", b"KEYS", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
 """A `conflicts=none` bucket refuses them in the middle of a transaction."""
@@ -42,7 +44,7 @@ def _same(redis: Any, quorate: Any) -> bool:
     if isinstance(redis, Error) and isinstance(quorate, Error):
         return same_error(redis, quorate)
     if isinstance(redis, int) and redis > LIFETIME_MIN:
-        return about_as_long_ms(redis, quorate)
+        return similar_ttl_ms(redis, quorate)
     if isinstance(redis, list) and isinstance(quorate, list) and any(isinstance(part, list) for part in redis):
         return same_batch(redis, quorate)
     return in_any_order(redis, quorate)
@@ -67,5 +69,5 @@ def test_random_transactions_get_the_replies_of_redis(connect: Connect) -> None:
     for seed in range(EPISODES):
         mismatch = first_mismatch(random_transactions(Random(seed)), connect, compared)
         if mismatch is not None:
-            shortest = shortened(mismatch, lambda episode: first_mismatch(episode, connect, compared))
+            shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, compared))
             pytest.fail(f"seed {seed}: {shortest}", pytrace=False)

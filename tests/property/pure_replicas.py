@@ -99,7 +99,7 @@ ActorChoice = Callable[[PureStore, VersionVector], Actor]
 """The rank of this change, which follows from what its writer has seen."""
 
 
-def by_the_rule(store: PureStore, seen: VersionVector) -> Actor:
+def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
     """The production rule: continue under an actor that the store vouches for, and mint a new one otherwise."""
     disk = store.disk
     if (
@@ -112,7 +112,7 @@ def by_the_rule(store: PureStore, seen: VersionVector) -> Actor:
     return store.mint()
 
 
-def member_alone(store: PureStore, seen: VersionVector) -> Actor:
+def actor_without_epochs(store: PureStore, seen: VersionVector) -> Actor:
     """Control: no epochs at all; the member is the actor."""
     return make_actor(store.member, 0)
 
@@ -135,7 +135,9 @@ def floor_never_raised(store: PureStore, seen: VersionVector) -> Actor:
 class PureReplicas:
     """The stores of members 1, 2, 3 … for one key, and the reference model."""
 
-    def __init__(self, count: int, choose_actor: ActorChoice = by_the_rule, *, last_write_wins: bool = False) -> None:
+    def __init__(
+        self, count: int, choose_actor: ActorChoice = production_actor_rule, *, last_write_wins: bool = False
+    ) -> None:
         self.graph = CausalGraph()
         self.stores = [PureStore(member, choose_actor) for member in range(1, count + 1)]
         self.last_write_wins = last_write_wins

@@ -66,13 +66,13 @@ def planned(ring: RingValue, command: Command) -> RingValue:
     return RingValue(ring.cluster_id, ring.forced, ring.version + 1, tuple(sorted(voters)), body)
 
 
-class Known(msgspec.Struct, array_like=True, frozen=True):
+class RingGossip(msgspec.Struct, array_like=True, frozen=True):
     """Gossip: the newest ring that the sender has confirmed."""
 
     ring: RingId
 
 
-class Referee:
+class SafetyChecker:
     """Sees every vote and every adopted ring, and fails on a violation."""
 
     def __init__(self, first: RingValue) -> None:
@@ -185,12 +185,12 @@ class Node:
             self.send(sender, chain.on_recovery_question(message))
         elif isinstance(message, rc.RecoveryAnswer):
             self.on_recall_answer(sender, message)
-        elif isinstance(message, Known):
+        elif isinstance(message, RingGossip):
             news = chain.news_for(message.ring)
             if news is not None:
                 self.send(sender, rc.Announcement(news))
             elif message.ring.position > chain.ring.position:
-                self.send(sender, Known(chain.confirmed.id))
+                self.send(sender, RingGossip(chain.confirmed.id))
         elif self.proposer is not None:
             for to, question in self.proposer.on_reply(sender, message):
                 self.send(to, question)
@@ -203,7 +203,7 @@ class Node:
 
     def tick(self) -> None:
         peers = [number for number in self.network.nodes if number != self.number]
-        self.send(self.network.random.choice(peers), Known(self.chain.confirmed.id))
+        self.send(self.network.random.choice(peers), RingGossip(self.chain.confirmed.id))
         if self.chain.is_recovering:
             self.recovery = RecoveryRound(self.number, self.chain.ring, self.network.random.getrandbits(64))
             for to, question in self.recovery.questions():
@@ -298,7 +298,7 @@ class Network:
         self.wiped_memory = Memory.LOST
         self.wipes = 0
         first = genesis(tuple(range(1, voters + 1)))
-        self.referee = Referee(first)
+        self.referee = SafetyChecker(first)
         self.nodes: dict[int, Node] = {}
         for number in range(1, voters + joiners + 1):
             memory = founding if number <= voters else Memory.WHOLE
@@ -400,7 +400,9 @@ class Network:
         return all(ring == rings[0] for ring in rings) and sorted(applied(rings[0])) == sorted(commands)
 
 
-def live(seed: int, *, spoil: Callable[[Network], None] = lambda _: None, founding: Memory = Memory.WHOLE) -> Network:
+def run_schedule(
+    seed: int, *, spoil: Callable[[Network], None] = lambda _: None, founding: Memory = Memory.WHOLE
+) -> Network:
     """Run faults with commands in between, and then a calm period in which all commands must finish.
 
     `founding` is what the first voters remember: LOST in a cluster that cannot tell whether it is new.

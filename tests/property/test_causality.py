@@ -30,7 +30,7 @@ clocks = st.dictionaries(st.integers(1, 5), st.integers(1, 5), max_size=5)
 law_settings = examples(40)
 
 
-def play(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, list[Record]]:
+def run_history(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, list[Record]]:
     """Run a history, verifying after every step; returns the replicas and every record that ever existed."""
     replicas = PureReplicas(STORES, last_write_wins=last_write_wins)
     readings = [Reading()]
@@ -62,7 +62,7 @@ def play(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, l
 @law_settings
 @given(steps)
 def test_siblings_are_exactly_the_writes_that_no_later_write_has_seen(history: list[Step]) -> None:
-    replicas, _ = play(history, last_write_wins=False)
+    replicas, _ = run_history(history, last_write_wins=False)
     replicas.exchange_all()
     for store in replicas.stores:
         replicas.verify(store)
@@ -71,7 +71,7 @@ def test_siblings_are_exactly_the_writes_that_no_later_write_has_seen(history: l
 @law_settings
 @given(steps)
 def test_last_write_wins_keeps_the_latest_surviving_write(history: list[Step]) -> None:
-    replicas, _ = play(history, last_write_wins=True)
+    replicas, _ = run_history(history, last_write_wins=True)
     replicas.exchange_all()
     for store in replicas.stores:
         replicas.verify(store)
@@ -80,7 +80,7 @@ def test_last_write_wins_keeps_the_latest_surviving_write(history: list[Step]) -
 @law_settings
 @given(steps, st.booleans())
 def test_replicas_that_exchanged_everything_hold_the_same_bytes(history: list[Step], last_write_wins: bool) -> None:
-    replicas, _ = play(history, last_write_wins=last_write_wins)
+    replicas, _ = run_history(history, last_write_wins=last_write_wins)
     replicas.exchange_all()
     held = [store.disk.record for store in replicas.stores]
     assert len({None if record is None else encode_record(record) for record in held}) == 1
@@ -91,7 +91,7 @@ def test_replicas_that_exchanged_everything_hold_the_same_bytes(history: list[St
 def test_sync_is_commutative_associative_and_idempotent(
     history: list[Step], last_write_wins: bool, data: st.DataObject
 ) -> None:
-    _, records = play(history, last_write_wins=last_write_wins)
+    _, records = run_history(history, last_write_wins=last_write_wins)
     if not records:
         return
 
@@ -109,7 +109,7 @@ def test_sync_is_commutative_associative_and_idempotent(
 @law_settings
 @given(steps, st.data())
 def test_sync_returns_its_input_object_if_the_result_equals_it(history: list[Step], data: st.DataObject) -> None:
-    _, records = play(history, last_write_wins=False)
+    _, records = run_history(history, last_write_wins=False)
     if not records:
         return
     left = data.draw(st.sampled_from(records))

@@ -12,12 +12,12 @@ from tests.property.transition_model import (
     DEFAULT,
     LARGE,
     STATES_MAX,
-    Mistakes,
     Model,
+    PlantedBugs,
     chain,
     explore,
     planted,
-    wander,
+    run_random_schedule,
 )
 
 ALL = (1, 2, 3)
@@ -56,22 +56,22 @@ def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
 @pytest.mark.parametrize(
     ("mistakes", "quorums"),
     [
-        (Mistakes(newcomers_only=True), [Quorum(3, 1, 1), DEFAULT]),
-        (Mistakes(newcomers_only=True), [DEFAULT, Quorum(1, 1, 1)]),
-        (Mistakes(filled_short=1), [Quorum(3, 1, 1), DEFAULT]),
-        (Mistakes(filled_short=1), [Quorum(1, 1, 1), DEFAULT]),
-        (Mistakes(sources_short=1), [DEFAULT, Quorum(1, 1, 1)]),
-        (Mistakes(sources_short=1), [Quorum(3, 1, 1), DEFAULT]),
-        (Mistakes(sources_unconfirmed=True), [DEFAULT, Quorum(1, 1, 1)]),
-        (Mistakes(confirmations_short=1), [DEFAULT, Quorum(3, 3, 1)]),
-        (Mistakes(one_w=True), [Quorum(1, 1, 1), DEFAULT]),
-        (Mistakes(write_only=0), [Quorum(1, 1, 1), DEFAULT]),
-        (Mistakes(write_only=1), [DEFAULT, Quorum(1, 1, 1)]),
-        (Mistakes(unfenced=True), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(newcomers_only=True), [Quorum(3, 1, 1), DEFAULT]),
+        (PlantedBugs(newcomers_only=True), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(filled_short=1), [Quorum(3, 1, 1), DEFAULT]),
+        (PlantedBugs(filled_short=1), [Quorum(1, 1, 1), DEFAULT]),
+        (PlantedBugs(sources_short=1), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(sources_short=1), [Quorum(3, 1, 1), DEFAULT]),
+        (PlantedBugs(sources_unconfirmed=True), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(confirmations_short=1), [DEFAULT, Quorum(3, 3, 1)]),
+        (PlantedBugs(one_w=True), [Quorum(1, 1, 1), DEFAULT]),
+        (PlantedBugs(write_only=0), [Quorum(1, 1, 1), DEFAULT]),
+        (PlantedBugs(write_only=1), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(unfenced=True), [DEFAULT, Quorum(1, 1, 1)]),
     ],
     ids=planted,
 )
-def test_each_planted_bug_in_changing_properties_is_found(mistakes: Mistakes, quorums: list[Quorum]) -> None:
+def test_each_planted_bug_in_changing_properties_is_found(mistakes: PlantedBugs, quorums: list[Quorum]) -> None:
     """With one filled replica, source or confirmation fewer, a read misses a write."""
     model = Model(chain(ALL, ALL), quorums, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
@@ -90,7 +90,7 @@ def test_no_random_schedule_loses_a_write_while_members_and_properties_change() 
         rings = chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
         model = Model(rings, terms)
         for _ in range(150):
-            wrong, last = wander(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 200)
+            wrong, last = run_random_schedule(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 200)
             assert wrong == "", (wrong, sets, terms)
             finished += last.decided >= 3
     assert finished > 1_000, "schedules get to the end of plans"

@@ -32,7 +32,7 @@ SIZES = (3, 4, 5, 6, 7)
 Monkey = pytest.MonkeyPatch
 
 
-class World:
+class RecoveryModel:
     """The members of one cluster. Everything that a member sends is durable immediately."""
 
     def __init__(self, seed: int) -> None:
@@ -165,7 +165,7 @@ def explore(runs: int = RUNS) -> tuple[dict[Memory, int], int]:
     """(memory → how many came to a forced ring with it, how many with a vote to more than one force at once)."""
     kept, told = dict.fromkeys(Memory, 0), 0
     for seed in range(runs):
-        world = World(seed)
+        world = RecoveryModel(seed)
         for _ in range(STEPS):
             world.step()
         kept = {memory: count + world.kept[memory] for memory, count in kept.items()}

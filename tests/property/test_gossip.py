@@ -46,7 +46,7 @@ def key_of(state: MemberState) -> Key:
     return state.generation, state.sequence, encode_state(state)
 
 
-def twin(said: list[MemberState]) -> dict[int, MemberState]:
+def reference_merge(said: list[MemberState]) -> dict[int, MemberState]:
     """The reference model: the greatest state of each member, found by comparing all of them."""
     return {
         number: max((state for state in said if state.number == number), key=key_of)
@@ -73,7 +73,7 @@ def test_merging_gossip_states_keeps_the_newest_of_each(
     left: list[MemberState], right: list[MemberState], random: object
 ) -> None:
     """The merge is commutative, associative and idempotent, because it equals the maximum of all announced states."""
-    expected = twin([*left, *right])
+    expected = reference_merge([*left, *right])
     shuffled = [*left, *right, *left]
     random.shuffle(shuffled)  # type: ignore[attr-defined]
     one, other, mixed = table_of(left), table_of(right), table_of(shuffled)

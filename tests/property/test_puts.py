@@ -47,7 +47,7 @@ def cluster() -> SmallCluster:
 
 
 @dataclass
-class Copy:
+class StoreState:
     """One store's state of the key, and its exact history."""
 
     records: RecordStore
@@ -58,13 +58,13 @@ class Copy:
     earlier: list[tuple[Any, History]] = field(default_factory=list)
 
 
-class Story:
+class KeyHistory:
     """One key on three stores."""
 
     def __init__(self) -> None:
         self.key = storage_key(0, b"b", b"k%d" % next(_numbers))
         self.stores = [cluster().nodes[number].storage for number in range(1, STORES + 1)]
-        self.copies = [Copy(store.records, store.new_versions) for store in self.stores]
+        self.copies = [StoreState(store.records, store.new_versions) for store in self.stores]
         self.graph = CausalGraph()
         self.dots: dict[Dot, Event] = {}
         self.siblings_max = 1
@@ -72,7 +72,7 @@ class Story:
         self.own: list[tuple[Context, History]] = [(EMPTY_CONTEXT, NOTHING)] * STORES
         """The context that the last put through each store returned, which a writer can use for its next put."""
 
-    def record(self, copy: Copy) -> Record | None:
+    def record(self, copy: StoreState) -> Record | None:
         stored = copy.records.read(self.key)
         return None if stored is None else decode_record(stored[2])
 
@@ -160,7 +160,7 @@ def _ignore(argument: object, durable: bool) -> None:
 @examples(50)
 @given(steps)
 def test_versions_and_contexts_match_an_exact_causal_history(history: list[Step]) -> None:
-    story = Story()
+    story = KeyHistory()
     for place in range(STORES):
         story.verify(place)
     for what, place, other in history:

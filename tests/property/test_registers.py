@@ -23,7 +23,7 @@ from quorate_testing.sim.registers.history import (
 )
 from quorate_testing.sim.registers.search import search
 from quorate_testing.sim.registers.zones import check_zones
-from tests.property.register_twin import atomic_history, brute_force
+from tests.property.register_model import atomic_history, brute_force
 from tests.sampling import examples
 
 TIMES = 8

@@ -55,7 +55,7 @@ def fewest_moves(held: Counter[int], members: list[Member], partitions: int) -> 
     return max(given, taken)
 
 
-def walk_by_hand(ring: Ring, partition: int, n: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
+def naive_preference_list(ring: Ring, partition: int, n: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """Compute the preference list naively: for each next place, scan the whole walk again."""
     walk: list[Member] = []
     for step in range(ring.partitions):
@@ -86,7 +86,7 @@ def test_the_ring_walk_equals_a_brute_force_model(
     lists = PreferenceLists(ring)
     for partition in range(partitions):
         made = lists.of(partition, n)
-        assert (made.replicas, made.fallbacks) == walk_by_hand(ring, partition, n)
+        assert (made.replicas, made.fallbacks) == naive_preference_list(ring, partition, n)
         assert made.replicas[0] == owners[partition]
 
 

@@ -24,7 +24,7 @@ from quorate.metadata.paxos.acceptor import Acceptor
 from quorate.metadata.paxos.chain import RingChain
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
-from tests.property.ring_network import Network, genesis, live, planned
+from tests.property.ring_network import Network, genesis, planned, run_schedule
 from tests.sampling import first_of
 
 BASE = genesis((1, 2, 3))
@@ -37,7 +37,7 @@ Monkey = pytest.MonkeyPatch
 
 
 @dataclass
-class World:
+class ModelState:
     """Acceptors are their durable states, proposers are objects, and messages stay deliverable forever."""
 
     states: dict[int, LedgerState]
@@ -53,7 +53,7 @@ class World:
         return (tuple(self.states.values()), told, self.messages)
 
 
-def first_world() -> World:
+def initial_state() -> ModelState:
     states = {number: LedgerState(BASE, Memory.WHOLE) for number in (1, 2, 3)}
     proposers: dict[int, Proposer] = {}
     messages = set()
@@ -64,10 +64,10 @@ def first_world() -> World:
         states[number] = state
         proposers[number] = held.saved()
         messages |= {(number, to, message) for to, message in proposers[number].start()}
-    return World(states, proposers, frozenset(messages))
+    return ModelState(states, proposers, frozenset(messages))
 
 
-def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | None:
+def state_after(world: ModelState, event: tuple[int, int, Any], lasting: bool) -> ModelState | None:
     """Return the state after one message has arrived, or None if it is unchanged. With `lasting` false, no vote is
     saved."""
     sender, to, message = event
@@ -79,7 +79,7 @@ def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | N
         states = world.states if state is None or not lasting else {**world.states, to: state}
         if isinstance(held.saved(), rc.Refusal):
             return None  # a refused attempt only ends earlier
-        return World(states, world.proposers, world.messages | {(to, sender, held.saved())})
+        return ModelState(states, world.proposers, world.messages | {(to, sender, held.saved())})
     if world.proposers[to].outcome is not None:
         return None
     proposers = {**world.proposers, to: copy.copy(world.proposers[to])}
@@ -87,12 +87,12 @@ def after(world: World, event: tuple[int, int, Any], lasting: bool) -> World | N
     proposer._promises = dict(proposer._promises)
     proposer._assents = None if proposer._assents is None else list(proposer._assents)
     sent = {(to, other, question) for other, question in proposer.on_reply(sender, message)}
-    return World(world.states, proposers, world.messages | sent)
+    return ModelState(world.states, proposers, world.messages | sent)
 
 
 def explore(lasting: bool = True) -> tuple[int, set[rc.RingValue | None]]:
     """Return the number of states and the values decided in any. Raises `AssertionError` if one state decides two."""
-    first = first_world()
+    first = initial_state()
     seen = {first.key()}
     front = [first]
     outcomes: set[rc.RingValue | None] = set()
@@ -102,7 +102,7 @@ def explore(lasting: bool = True) -> tuple[int, set[rc.RingValue | None]]:
         assert len(decided) <= 1, "two values were decided"
         outcomes |= decided
         for event in world.messages:
-            following = after(world, event, lasting)
+            following = state_after(world, event, lasting)
             if following is not None and (key := following.key()) not in seen:
                 seen.add(key)
                 front.append(following)
@@ -132,18 +132,18 @@ def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch
 
 @pytest.mark.parametrize("block", first_of(range(16)))
 def test_random_faults_decide_one_ring_per_version_and_every_command_finishes(block: int) -> None:
-    wipes = sum(live(seed).wipes for seed in range(block * 25, block * 25 + 25))
+    wipes = sum(run_schedule(seed).wipes for seed in range(block * 25, block * 25 + 25))
     assert wipes > 2, "disks were lost"
 
 
 @pytest.mark.parametrize("block", first_of(range(12)))
 def test_a_new_cluster_without_any_stored_votes_can_decide(block: int) -> None:
     for seed in range(block * 25, block * 25 + 25):
-        live(seed, founding=Memory.LOST)
+        run_schedule(seed, founding=Memory.LOST)
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
-    first, second = live(7), live(7)
+    first, second = run_schedule(7), run_schedule(7)
     assert first.now_ms == second.now_ms
     assert first.referee.chosen == second.referee.chosen
 
@@ -156,7 +156,7 @@ def half_is_enough(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(ring_proposer, "majority", lambda voters: max(1, len(voters) // 2))
 
 
-class OfTheNextVersion(Proposer):
+class CountsNextVersionsVoters(Proposer):
     """A planted bug: counts the votes of the next version's voters."""
 
     def __init__(self, base: rc.RingValue, ballot: rc.Ballot, value: rc.RingValue, own: Any) -> None:
@@ -173,7 +173,7 @@ class OfTheNextVersion(Proposer):
 
 
 def majority_of_the_wrong_version(monkeypatch: Monkey) -> None:
-    monkeypatch.setattr(ring_chain, "Proposer", OfTheNextVersion)
+    monkeypatch.setattr(ring_chain, "Proposer", CountsNextVersionsVoters)
 
 
 def the_lowest_vote_wins(monkeypatch: Monkey) -> None:
@@ -246,7 +246,7 @@ def test_planted_bugs_are_caught(
     plant(monkeypatch)
     for seed in range(seeds):
         try:
-            live(seed, spoil=spoil)
+            run_schedule(seed, spoil=spoil)
         except AssertionError as caught:
             assert "two rings" in str(caught) or "never chosen" in str(caught) or "two votes" in str(caught)
             return

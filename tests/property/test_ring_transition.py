@@ -27,14 +27,14 @@ from tests.property.transition_model import (
     DEFAULT,
     LARGE,
     STATES_MAX,
-    Mistakes,
     Model,
+    PlantedBugs,
     chain,
     explore,
     member,
     planted,
     ring_of,
-    wander,
+    run_random_schedule,
 )
 from tests.sampling import examples
 
@@ -93,19 +93,19 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
 @pytest.mark.parametrize(
     "mistakes",
     [
-        Mistakes(write_only=0),
-        Mistakes(write_only=1),
-        Mistakes(read_either=True),
-        Mistakes(one_source=True),
-        Mistakes(sources_short=1),
-        Mistakes(sources_unconfirmed=True),
-        Mistakes(confirmations_short=1),
-        Mistakes(unfenced=True),
-        Mistakes(early_drop=True),
+        PlantedBugs(write_only=0),
+        PlantedBugs(write_only=1),
+        PlantedBugs(read_either=True),
+        PlantedBugs(one_source=True),
+        PlantedBugs(sources_short=1),
+        PlantedBugs(sources_unconfirmed=True),
+        PlantedBugs(confirmations_short=1),
+        PlantedBugs(unfenced=True),
+        PlantedBugs(early_drop=True),
     ],
     ids=planted,
 )
-def test_each_planted_bug_is_found(mistakes: Mistakes) -> None:
+def test_each_planted_bug_is_found(mistakes: PlantedBugs) -> None:
     """Every part of the rule is needed, down to the last confirmation and the last source."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
@@ -113,7 +113,7 @@ def test_each_planted_bug_is_found(mistakes: Mistakes) -> None:
 
 def test_a_copy_that_was_filled_for_an_aborted_plan_is_not_complete() -> None:
     rings = chain((1, 2), (3, 1), (3, 1), aborted=(0,))
-    wrong, _ = explore(Model(rings, Quorum(2, 2, 1), Mistakes(stale_fill=True)), (0,), STATES_MAX)
+    wrong, _ = explore(Model(rings, Quorum(2, 2, 1), PlantedBugs(stale_fill=True)), (0,), STATES_MAX)
     assert "misses the write" in wrong
     assert explore(Model(rings, Quorum(2, 2, 1)), (0,), STATES_MAX)[0] == ""
 
@@ -131,17 +131,17 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
         model = Model(rings, rng.choice(QUORUMS))
         for _ in range(300):
             writes = tuple(rng.randrange(len(rings)) for _ in range(3))
-            wrong, last = wander(model, writes, rng, 120)
+            wrong, last = run_random_schedule(model, writes, rng, 120)
             assert wrong == "", wrong
             finished += last.decided >= 3
     assert finished > 1_000, "schedules get to the end of plans"
 
 
-@pytest.mark.parametrize("mistakes", [Mistakes(one_source=True), Mistakes(confirmations_short=1)], ids=planted)
-def test_random_schedules_also_find_the_planted_bugs(mistakes: Mistakes) -> None:
+@pytest.mark.parametrize("mistakes", [PlantedBugs(one_source=True), PlantedBugs(confirmations_short=1)], ids=planted)
+def test_random_schedules_also_find_the_planted_bugs(mistakes: PlantedBugs) -> None:
     rng = Random(6)
     model = Model(chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT, mistakes)
-    assert any(wander(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
+    assert any(run_random_schedule(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
 
 
 @pytest.mark.parametrize("quorum", [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
@@ -340,7 +340,7 @@ def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) ->
     for partition in (0, 5, 11):
         model = Model(rings, quorum, partition=partition)
         for _ in range(20):
-            wrong, last = wander(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 400)
+            wrong, last = run_random_schedule(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 400)
             assert wrong == "", wrong
             finished |= last.decided == len(rings) - 1
     assert finished, "some schedule gets through both plans"

@@ -37,7 +37,7 @@ Mail = tuple[int, int, Any]
 
 
 @dataclass(frozen=True)
-class World:
+class ModelState:
     states: tuple[LedgerState, ...]
     """The state of voters 1, 2 and 3, which is always durable here."""
     proposers: tuple[Proposer, Proposer]
@@ -63,7 +63,7 @@ class World:
             chain._attempt = self.proposers[number - 1]
         return chain
 
-    def saved(self, number: int, held: HeldReply[Any]) -> World:
+    def saved(self, number: int, held: HeldReply[Any]) -> ModelState:
         """Return the state after the data that `held` depends on has become durable."""
         state = held.state_to_sync()
         held.saved()
@@ -72,8 +72,8 @@ class World:
         return replace(self, states=tuple(state if at == number else s for at, s in enumerate(self.states, 1)))
 
 
-def first_world() -> World:
-    world = World((LedgerState(BASE, Memory.WHOLE),) * 3, (None, None), ())  # type: ignore[arg-type]
+def initial_state() -> ModelState:
+    world = ModelState((LedgerState(BASE, Memory.WHOLE),) * 3, (None, None), ())  # type: ignore[arg-type]
     proposers = []
     messages: list[Mail] = []
     for number in (1, 2):
@@ -84,7 +84,7 @@ def first_world() -> World:
     return replace(world, proposers=(proposers[0], proposers[1]), messages=tuple(messages))
 
 
-def events(world: World) -> list[Event]:
+def events(world: ModelState) -> list[Event]:
     found: list[Event] = [("late", 1), ("late", 2), *(("deliver", *message) for message in world.messages)]
     if not world.wiped:
         return [*found, ("wipe",)]
@@ -94,7 +94,7 @@ def events(world: World) -> list[Event]:
     return found
 
 
-def after(world: World, event: Event) -> World | None:
+def state_after(world: ModelState, event: Event) -> ModelState | None:
     """Return the state after `event`, or None if it has no effect."""
     if event[0] == "deliver":
         return deliver(world, *event[1:])
@@ -119,7 +119,7 @@ def after(world: World, event: Event) -> World | None:
     return world.saved(WIPED, world.chain(WIPED).recover(recovery))
 
 
-def copied(world: World, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
+def copied(world: ModelState, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
     """Return the proposers, with that of `number` replaced by a mutable copy, and that copy."""
     proposer = copy.copy(world.proposers[number - 1])
     proposer._promises = dict(proposer._promises)
@@ -127,7 +127,7 @@ def copied(world: World, number: int) -> tuple[tuple[Proposer, Proposer], Propos
     return ((proposer, world.proposers[1]) if number == 1 else (world.proposers[0], proposer)), proposer
 
 
-def deliver(world: World, sender: int, to: int, message: Any) -> World | None:
+def deliver(world: ModelState, sender: int, to: int, message: Any) -> ModelState | None:
     if isinstance(message, rc.Prepare | rc.Accept):
         chain = world.chain(to)
         held: HeldReply[Any] = (
@@ -144,7 +144,7 @@ def deliver(world: World, sender: int, to: int, message: Any) -> World | None:
     return replace(world, proposers=proposers, messages=world.sent(sent))
 
 
-def check(world: World) -> set[rc.RingValue]:
+def check(world: ModelState) -> set[rc.RingValue]:
     """Return the rings that were decided in this state. Raises `AssertionError` if there is more than one."""
     decided = {p.outcome.ring for p in world.proposers if p.outcome is not None and p.outcome.ring is not None}
     assert len(decided) <= 1, "two rings were decided"
@@ -156,7 +156,7 @@ def explore() -> tuple[int, set[Memory], set[rc.RingValue]]:
 
     Raises `AssertionError` if two rings are decided in one world.
     """
-    first = first_world()
+    first = initial_state()
     seen = {first.key()}
     front = [first]
     memories: set[Memory] = set()
@@ -168,7 +168,7 @@ def explore() -> tuple[int, set[Memory], set[rc.RingValue]]:
             memories.add(Memory(world.states[WIPED - 1].memory))
             outcomes |= decided if Memory(world.states[WIPED - 1].memory) is Memory.RECOVERED else set()
         for event in events(world):
-            following = after(world, event)
+            following = state_after(world, event)
             if following is not None and (key := following.key()) not in seen:
                 seen.add(key)
                 front.append(following)
@@ -197,13 +197,13 @@ def forgotten_promises_do_not_bind(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(RingChain, "on_recovery_question", silent)
 
 
-def who_counts_votes_does_not_say_so(monkeypatch: Monkey) -> None:
+def proposers_hide_their_attempts(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(Proposer, "awaits_votes", property(lambda _: False))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, who_counts_votes_does_not_say_so]
+    "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, proposers_hide_their_attempts]
 )
 def test_each_condition_for_voting_again_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
     plant(monkeypatch)

@@ -32,7 +32,7 @@ TOLERANCE = 4.5
 times = st.integers(0, 40)
 
 
-def off(share: float, truth: float) -> float:
+def deviations_from(share: float, truth: float) -> float:
     """Return how far a share of `TRIALS` is from the true value, in standard deviations."""
     deviation = math.sqrt(max(truth * (1 - truth), 1 / TRIALS) / TRIALS)
     return abs(share - truth) / deviation
@@ -134,7 +134,7 @@ def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
         assert found[pair]["certain"] == (sum(pair) > n)
         assert not found[pair]["certain"] or shares == [1.0] * len(TIMES_MS)
         for share, mixed, true in zip(found[pair]["fresh_elsewhere"], found[pair]["fresh"], shares, strict=True):
-            assert off(share, true) < TOLERANCE, (pair, share, true)
+            assert deviations_from(share, true) < TOLERANCE, (pair, share, true)
             assert mixed == pytest.approx((1 + (n - 1) * share) / n, abs=2e-6)
 
 
@@ -146,7 +146,7 @@ def test_the_estimate_matches_the_closed_form_for_two_replicas_with_exponential_
     trials.run(TRIALS)
     found = configurations(trials, 1, 1)[0]
     for after, share in zip(TIMES_MS, found["fresh_elsewhere"], strict=True):
-        assert off(share, 1.0 - math.exp(-after / mean)) < TOLERANCE
+        assert deviations_from(share, 1.0 - math.exp(-after / mean)) < TOLERANCE
     within = found["fresh_within_ms"]["p99"]
     assert within == pytest.approx(-mean * math.log(0.02), rel=0.15), "one read in two sees it for certain"
 

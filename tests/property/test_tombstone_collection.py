@@ -132,14 +132,14 @@ FLIGHT_MS = 10
 
 
 @dataclass(frozen=True)
-class Parcel:
+class RecordInFlight:
     """A record in flight, which arrives by `until_ms` or never."""
 
     disk: Disk
     until_ms: int
 
 
-class World:
+class CollectionModel:
     """Three replicas, messages, hints, and a collector that is a few lines long."""
 
     def __init__(self, quiet_ms: int, replicas_asked: int = 3, fallbacks_asked: bool = True) -> None:
@@ -149,7 +149,7 @@ class World:
         self.replicas_asked = replicas_asked
         self.fallbacks_asked = fallbacks_asked
         self.now_ms = 0
-        self.parcels: list[Parcel] = []
+        self.parcels: list[RecordInFlight] = []
         self.hints: list[Disk] = []
         self.proofs: list[tuple[int, int, Record, list[PureStore]]] = []
 
@@ -161,7 +161,7 @@ class World:
         elif action == 1:
             self._put(store, delete=True, seen=True)
         elif action == 2:
-            self.parcels.append(Parcel(store.disk, self.now_ms + FLIGHT_MS))
+            self.parcels.append(RecordInFlight(store.disk, self.now_ms + FLIGHT_MS))
         elif action == 3:
             self._deliver(self.stores[other], choice)
         elif action == 4:
@@ -235,7 +235,7 @@ steps = st.lists(
 @examples(75)
 @given(steps=steps)
 def test_no_deleted_value_returns(steps: list[tuple[int, int, int, int]]) -> None:
-    world = World(quiet_ms=FLIGHT_MS + 1)
+    world = CollectionModel(quiet_ms=FLIGHT_MS + 1)
     for step in steps:
         world.step(*step)
 
@@ -252,7 +252,7 @@ LAGGARD = [
 REMOVED_AND_DELIVERED = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (DELIVER, 0, 0, 0)]
 
 
-def happens(world: World, steps: list[tuple[int, int, int, int]]) -> None:
+def happens(world: CollectionModel, steps: list[tuple[int, int, int, int]]) -> None:
     for step in steps:
         world.step(*step)
 
@@ -261,22 +261,22 @@ def test_without_the_quiet_time_a_late_read_repair_revives_a_deleted_value() -> 
     """The model shows why the safeguard is needed: the proof alone is not enough."""
     proven = [*LAGGARD, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *REMOVED_AND_DELIVERED]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(World(quiet_ms=0), proven)
+        happens(CollectionModel(quiet_ms=0), proven)
     waiting = [*proven[:-4], (TICK, 0, 0, 1), (TICK, 0, 0, 0), *REMOVED_AND_DELIVERED]
-    happens(World(quiet_ms=FLIGHT_MS + 1), waiting)
+    happens(CollectionModel(quiet_ms=FLIGHT_MS + 1), waiting)
 
 
 def test_collecting_after_only_a_majority_confirms_lets_a_lagging_replica_revive_a_value() -> None:
     two_agree = [*LAGGARD, (SEND, 0, 0, 0), (DELIVER, 0, 1, 1), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     removed = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (EXCHANGE, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(World(FLIGHT_MS + 1, replicas_asked=2), [*two_agree, *removed])
-    happens(World(FLIGHT_MS + 1), [*two_agree, *removed])
+        happens(CollectionModel(FLIGHT_MS + 1, replicas_asked=2), [*two_agree, *removed])
+    happens(CollectionModel(FLIGHT_MS + 1), [*two_agree, *removed])
 
 
 def test_collecting_without_checking_hints_lets_a_hint_revive_a_deleted_value() -> None:
     kept = [(TICK, 0, 0, 0), (PUT, 0, 0, 0), (EXCHANGE, 0, 0, 0), (TICK, 0, 0, 0), (DELETE, 0, 0, 0)]
     proven = [(EXCHANGE, 0, 0, 0), (TICK, 0, 0, 3), (TICK, 0, 0, 0), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(World(FLIGHT_MS + 1, fallbacks_asked=False), [*kept, *proven, *REMOVED_AND_DELIVERED])
-    happens(World(FLIGHT_MS + 1), [*kept, *proven, *REMOVED_AND_DELIVERED])
+        happens(CollectionModel(FLIGHT_MS + 1, fallbacks_asked=False), [*kept, *proven, *REMOVED_AND_DELIVERED])
+    happens(CollectionModel(FLIGHT_MS + 1), [*kept, *proven, *REMOVED_AND_DELIVERED])

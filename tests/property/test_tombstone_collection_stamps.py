@@ -30,7 +30,7 @@ class Proof:
         self.removed = False
 
 
-class Twin:
+class ReferenceStore:
     """What one store would know if it remembered everything. It is restored together with its stamps."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Stores(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.stores = {number: CollectionStamps({}) for number in MEMBERS}
-        self.twins = {number: Twin() for number in MEMBERS}
+        self.twins = {number: ReferenceStore() for number in MEMBERS}
         self.history: dict[int, list[tuple[dict[int, tuple[int, int]], set[Proof]]]] = {
             n: [({}, set())] for n in MEMBERS
         }

@@ -29,7 +29,7 @@ from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
-from tests.unit.tree_twin import differing
+from tests.unit.tree_model import mismatched_trees
 
 PARTITIONS = 2
 KEYS = [b"\x00\x00\x01b1", b"\x00\x00\x01b2", b"\x00\x00\x01b3", b"\x00\x00\x07special1", b"\x00\x01\x01b1"]
@@ -206,11 +206,11 @@ class TreesMachine(RuleBasedStateMachine):
         if hasattr(self, "cluster"):
             absent = self.node.storage.trees.counts_as_absent
             held = {key: digest for key, digest in self.digests.items() if not absent(key)}
-            found = differing(self.node, held)
+            found = mismatched_trees(self.node, held)
             if found and self.forgetful:
                 # The node does not record which damaged records it has found and forgotten again.
                 for absent_keys in subsets(sorted(self.whole)):
-                    found = differing(self.node, {key: held[key] for key in held if key not in absent_keys})
+                    found = mismatched_trees(self.node, {key: held[key] for key in held if key not in absent_keys})
                     if not found:
                         break
             assert found == []

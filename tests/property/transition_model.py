@@ -8,7 +8,7 @@ node drops its copy, without handing anything over, the moment that it may.
 A read is not an event. Whether one *could* miss a write is asked of every state: is there a decided version by which R
 replicas would answer, of which none has the write? Replies that come later can only know more, and refuse more.
 
-`Mistakes` are planted to see that the model finds them.
+`PlantedBugs` are planted to see that the model finds them.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ LARGE: list[list[tuple[int, ...]]] = [
 
 
 @dataclass(frozen=True)
-class Mistakes:
+class PlantedBugs:
     """The mistakes to plant. By default, there are none."""
 
     write_only: int | None = None
@@ -67,12 +67,12 @@ class Mistakes:
     """A write needs only the old W on both sides."""
 
 
-RIGHT = Mistakes()
+RIGHT = PlantedBugs()
 
 
 def planted(mistakes: object) -> str:
     """Return the pytest id of a test with these mistakes."""
-    if not isinstance(mistakes, Mistakes):
+    if not isinstance(mistakes, PlantedBugs):
         return ""
     return ", ".join(f"{name}={value}" for name, value in vars(mistakes).items() if value != getattr(RIGHT, name))
 
@@ -172,7 +172,7 @@ class Model:
         self,
         rings: list[StagedRing],
         quorum: Quorum | Sequence[Quorum],
-        mistakes: Mistakes = RIGHT,
+        mistakes: PlantedBugs = RIGHT,
         partition: int = 0,
         dead: int = 0,
     ) -> None:
@@ -371,7 +371,7 @@ def explore(model: Model, writes: tuple[int, ...], states_max: int) -> tuple[str
     return "", max(state.decided for state in seen)
 
 
-def wander(model: Model, writes: tuple[int, ...], rng: Random, tries: int) -> tuple[str, State]:
+def run_random_schedule(model: Model, writes: tuple[int, ...], rng: Random, tries: int) -> tuple[str, State]:
     """Run one random schedule, in which some nodes pause now and then. Returns any violation, and the last state."""
     state = model.start(writes)
     actions = model.actions(len(writes))

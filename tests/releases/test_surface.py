@@ -138,7 +138,7 @@ def surface(release: Release, nodes: Nodes) -> Facts:
     }
 
 
-def breaks(old: Facts, new: Facts) -> dict[str, str]:
+def broken_facts(old: Facts, new: Facts) -> dict[str, str]:
     """The facts that no longer hold, with how they have changed. Facts nested under such a fact are left out."""
     found = {}
     skipped: tuple[str, ...] = ()
@@ -187,7 +187,7 @@ def test_the_public_interfaces_of_a_release_are_kept(release: Release, surface_o
     kinds = {name.partition(" / ")[0] for name in old}
     assert kinds >= {"python", "command", "setting", "extra", "resp", "http", "openapi", "metric", "run", "await"}
     assert old["await / bucket.update('k', lambda value: value + 1, merge=max)"] == "3", "the probe's programs work"
-    problems = unexplained(release, breaks(old, surface_of(CURRENT)))
+    problems = unexplained(release, broken_facts(old, surface_of(CURRENT)))
     assert not problems, problems
 
 
@@ -199,7 +199,9 @@ def test_old_programs_work_against_new_nodes(
     port = request.getfixturevalue("nodes_with_password" if password else "nodes").port
     environment = {"QUORATE_PASSWORD": password} if password else {}
     new = probe(release, "programs", port + 1, f"probe-{release}", **environment)
-    problems = unexplained(release, {f"old program / {name}": change for name, change in breaks(old, new).items()})
+    problems = unexplained(
+        release, {f"old program / {name}": change for name, change in broken_facts(old, new).items()}
+    )
     assert not problems, problems
 
 
@@ -238,11 +240,11 @@ def test_the_interface_comparison_flags_changes_but_not_additions() -> None:
         return dict(surface_probe.signature(function))
 
     old = facts(lambda key, r=2: None)
-    assert not breaks(old, facts(lambda key=None, r=2, codec=None, *, strict=False: None))
-    assert set(breaks(old, facts(lambda key, reads=2: None))) == {"r", "position 1"}
-    assert set(breaks(old, facts(lambda key, codec=None, r=2: None))) == {"position 1"}
-    assert set(breaks(old, facts(lambda key, r=1: None))) == {"r / default"}
-    assert set(breaks(old, facts(lambda key, r=2, *, codec: None))) == {"required"}
+    assert not broken_facts(old, facts(lambda key=None, r=2, codec=None, *, strict=False: None))
+    assert set(broken_facts(old, facts(lambda key, reads=2: None))) == {"r", "position 1"}
+    assert set(broken_facts(old, facts(lambda key, codec=None, r=2: None))) == {"position 1"}
+    assert set(broken_facts(old, facts(lambda key, r=1: None))) == {"r / default"}
+    assert set(broken_facts(old, facts(lambda key, r=2, *, codec: None))) == {"required"}
     document = dict(surface_probe.below("json", json_shape({"size": 1, "plan": None, "nodes": [{"name": "a"}]})))
     changed = dict(surface_probe.below("json", json_shape({"size": "1", "plan": {"a": 1}, "nodes": [{"id": "a"}]})))
-    assert set(breaks(document, changed)) == {"json / size", "json / nodes / * / name"}
+    assert set(broken_facts(document, changed)) == {"json / size", "json / nodes / * / name"}

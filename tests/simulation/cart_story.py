@@ -31,7 +31,7 @@ HINT_MS = 600_000
 """How long a hint waits for its replica before the other replicas get it: minutes here, hours by default."""
 
 
-class Story:
+class CartStory:
     """A cluster without its own load or faults, with one method for each step of the story."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class Story:
 
 def main() -> int:
     logging.basicConfig(level=logging.WARNING, format="    %(message)s", stream=sys.stdout, force=True)
-    story = Story()
+    story = CartStory()
     cluster = story.cluster
     story.redis((1, "HSET carts:alice eggs 6 milk 1"))
     story.tell("Alice puts eggs and milk into her cart.", "6 eggs, 1 milk")

@@ -13,7 +13,7 @@ from quorate_testing.sim.run import SimOptions, Simulation
 BUCKET = b"carts"
 
 
-class Story:
+class ScriptedSimulation:
     """A simulation without clients or faults of its own, with methods to script them."""
 
     def __init__(self, seed: int = 1, batches: bool = False, **options: object) -> None:

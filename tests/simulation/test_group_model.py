@@ -38,7 +38,7 @@ OLD = Group(1, (0, 1, 2), tuple(KEYS))
 NEW = Group(3, (3, 4, 5), tuple(KEYS))
 
 
-class Scene(World):
+class ScriptedRun(World):
     """A scripted run without random faults, in which a plan moves all keys from `OLD` to `NEW`. Node 0 leads."""
 
     def __init__(self, node_type):
@@ -143,7 +143,7 @@ SCENES = {
 
 
 def play(script, node_type):
-    scene = Scene(node_type)
+    scene = ScriptedRun(node_type)
     script(scene)
     scene.settle()
 
@@ -171,7 +171,7 @@ def test_a_scenario_fails_only_with_its_planted_bug(bug):
 
 def test_the_log_floor_may_pass_entries_that_were_never_reported_as_durable():
     """Nodes 0 and 1 each learn as leaders that an entry is durable, and apply it without telling anyone."""
-    scene = Scene(Node)
+    scene = ScriptedRun(Node)
     scene.write()
     for leader in scene.nodes[:2]:
         leader.take_over(OLD)
@@ -195,7 +195,7 @@ def test_the_log_floor_may_pass_entries_that_were_never_reported_as_durable():
 
 
 def test_a_majority_serves_after_a_power_failure_and_a_lost_write_stays_lost():
-    scene = Scene(Node)
+    scene = ScriptedRun(Node)
     scene.write()
     for node in scene.nodes:
         node.sync()

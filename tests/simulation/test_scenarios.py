@@ -16,13 +16,13 @@ from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.storage.documents import opened
 from tests.planted_bugs import caught
-from tests.simulation.story import BUCKET, Story
+from tests.simulation.story import BUCKET, ScriptedSimulation
 
 
 def test_an_acknowledgement_for_an_earlier_incarnation_does_not_count_for_this_one() -> None:
     """n1 dies while n2 syncs its write. n2's answer then reaches the next incarnation of n1, which has its own write in
     flight to n2. Request numbers that restarted with each process would confuse the two."""
-    story = Story(nodes=3, durability="fsync")
+    story = ScriptedSimulation(nodes=3, durability="fsync")
     story.cut_off(3)
     story.cluster.machines[2].disk.sync_min_ms = 3_000.0
     story.put(1, b"a", b"first")
@@ -43,7 +43,7 @@ def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
     reserved epochs yet. One replica's refusal says nothing about another. (Forwards rotate, so each comes first
     once.)"""
     for forwards_before in range(3):
-        story = Story(nodes=4, durability="os")
+        story = ScriptedSimulation(nodes=4, durability="os")
         stored_key = story.cluster.locate(BUCKET, b"k")
         replicas = story.cluster.replicas(stored_key)
         (outsider,) = [number for number in story.cluster.machines if number not in replicas]
@@ -69,7 +69,7 @@ def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
 
 def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
     """This reproduces the fault of riak_kv#679 on whole nodes."""
-    story = Story(nodes=3, durability="os")
+    story = ScriptedSimulation(nodes=3, durability="os")
     for value in (b"1", b"2", b"3"):
         story.put(1, b"k", value)
         story.passes(100)
@@ -91,7 +91,7 @@ def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
 
 def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
     """The majority side goes on; the write that only one node took is reported as unknown, and may appear."""
-    story = Story(nodes=3)
+    story = ScriptedSimulation(nodes=3)
     story.put(2, b"k", b"before")
     story.passes(100)
     story.cut_off(1)
@@ -109,7 +109,7 @@ def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
 
 def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
     """A wiped node without peers took a put of a strict bucket as a fallback: it had forgotten that it is strict."""
-    story = Story(nodes=5)
+    story = ScriptedSimulation(nodes=5)
     story.set_bucket(strict="true")
     key = story.key_without_replica(4)
     story.cut_off(4)
@@ -127,7 +127,7 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
 
 def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
     """The put ended before its sync did. The record that was sent afterwards was empty, and so were its hints."""
-    story = Story(nodes=5, durability="fsync")
+    story = ScriptedSimulation(nodes=5, durability="fsync")
     key = story.key_without_replica(4)
     story.cut_off(4)
     story.cluster.machines[4].disk.sync_min_ms = 2_000.0
@@ -144,7 +144,7 @@ def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
 
 def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic() -> None:
     """This reproduces the fault of riak_core#154 and riak_kv#847."""
-    story = Story(nodes=5, durability="os")
+    story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
     home, coordinator, _ = story.replicas(key)
     story.cut_off(home)
@@ -161,7 +161,7 @@ def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic()
 
 def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -> None:
     """W=1 needs any one node. A second put there builds on the first, with one actor and no repeated dot."""
-    story = Story(nodes=5, durability="os")
+    story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
     story.cut_off(4)
     first = story.answered(story.put(4, key, b"first", w=1))
@@ -178,7 +178,7 @@ def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -
 
 def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
     """In a partition of two and three nodes, W=2 is met through fallbacks. Concurrent updates then become siblings."""
-    story = Story(nodes=5, durability="os")
+    story = ScriptedSimulation(nodes=5, durability="os")
     left, right = (1, 2), (3, 4, 5)
     for a in left:
         for b in right:
@@ -200,7 +200,7 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
 
 def test_a_replica_and_its_fallback_count_once() -> None:
     """Both acknowledged, but by then the fallback's hint had been delivered, so W=2 left a single copy."""
-    story = Story(nodes=5, durability="fsync")
+    story = ScriptedSimulation(nodes=5, durability="fsync")
     coordinator, slow, silent = story.replicas(b"k")
     stored_key = story.cluster.locate(BUCKET, b"k")
     partition = int.from_bytes(stored_key[:2], "big")
@@ -221,7 +221,7 @@ def test_a_replica_and_its_fallback_count_once() -> None:
 def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() -> None:
     """The quorum reads of differing keys must not get the full time limit again after the scans have used half of
     it."""
-    story = Story(nodes=3)
+    story = ScriptedSimulation(nodes=3)
     links = story.cluster.network.links
     links[1, 2].loss = links[1, 3].loss = 1.0
     story.put(1, b"k", b"only here", w=1)
@@ -240,11 +240,11 @@ def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() ->
     assert len(answers) == 1 and isinstance(answers[0], Failure) and answers[0].kind == "unavailable"
 
 
-def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list[str]:
+def dots_reused_after_kill_during_put(batches: bool = False) -> list[str]:
     """Kill a coordinator before each of the callbacks of a put, and let it write again before it is repaired."""
     found = []
     for callbacks in range(1, 10):
-        story = Story(batches=batches, nodes=3, durability="os")
+        story = ScriptedSimulation(batches=batches, nodes=3, durability="os")
         story.put(1, b"k", b"before")
         story.passes(100)
         process = story.cluster.machines[1].process
@@ -265,7 +265,7 @@ def dots_reused_when_killed_in_the_midst_of_a_put(batches: bool = False) -> list
 @pytest.mark.parametrize("batches", [False, True])
 def test_a_coordinator_killed_during_a_put_reuses_no_dot(batches: bool) -> None:
     """A record must be on the local disk before it is sent to other nodes."""
-    assert dots_reused_when_killed_in_the_midst_of_a_put(batches) == []
+    assert dots_reused_after_kill_during_put(batches) == []
 
 
 @pytest.mark.extended
@@ -273,13 +273,13 @@ def test_a_coordinator_killed_during_a_put_reuses_no_dot(batches: bool) -> None:
 def test_a_put_that_is_sent_before_its_commit_is_caught() -> None:
     """Seeds rarely show this bug, because hints soon bring the lost event back."""
     with caught("reply-before-the-commit"):
-        assert "dot" not in dots_reused_when_killed_in_the_midst_of_a_put()
+        assert "dot" not in dots_reused_after_kill_during_put()
 
 
 def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
     """With durability `os`, a machine once lost its unsynced META space, and then treated a strict bucket as sloppy."""
     for durability in ("os", "fsync"):
-        story = Story(nodes=5, durability=durability)
+        story = ScriptedSimulation(nodes=5, durability=durability)
         story.set_bucket(strict="true")
         kept = 0
         for machine in story.cluster.machines.values():
@@ -290,7 +290,7 @@ def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
 
 
 def test_a_node_may_leave_with_a_delivered_hint_that_its_failed_disk_cannot_remove() -> None:
-    story = Story(nodes=4, regions=1, durability="os")
+    story = ScriptedSimulation(nodes=4, regions=1, durability="os")
     cluster, key = story.cluster, story.key_without_replica(4)
     home, leaver = story.replicas(key)[0], cluster.machines[4]
     cluster.kill(home)

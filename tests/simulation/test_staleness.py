@@ -16,7 +16,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.interface.store import Admin
 from quorate.values.requests import PutRequest
-from tests.simulation.story import BUCKET, Story
+from tests.simulation.story import BUCKET, ScriptedSimulation
 from tests.simulation.tiers import tiers
 
 MEASURED_PUTS = 800
@@ -32,7 +32,7 @@ time, which is about half a millisecond on these slow, idle links."""
 AFTER_MS = (5.0, 0.0, 1.0, 20.0)
 
 
-class Cluster(Story):
+class SlowLinkSimulation(ScriptedSimulation):
     """Three nodes on slow links. Node 1 has measured the delays of its links."""
 
     def __init__(self, delays_ms: dict[tuple[int, int], tuple[float, float]]) -> None:
@@ -100,12 +100,12 @@ def check(told: float, seen: float) -> None:
 
 
 @pytest.fixture(scope="module")
-def alike() -> Cluster:
-    return Cluster(every_link(0.5, 4.0))
+def alike() -> SlowLinkSimulation:
+    return SlowLinkSimulation(every_link(0.5, 4.0))
 
 
 @pytest.mark.parametrize("after_ms", tiers(AFTER_MS, extended=1))
-def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: Cluster, after_ms: float) -> None:
+def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: SlowLinkSimulation, after_ms: float) -> None:
     told, seen = alike.predicted(1, 1, after_ms), alike.observed(1, 1, after_ms)
     truth = 0.0 if after_ms <= 0.5 else 1.0 - math.exp(-(after_ms - 0.5) / 4.0)
     assert seen == pytest.approx(truth, abs=TOLERANCE)
@@ -116,7 +116,7 @@ def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: Cluster, after_ms
 @pytest.mark.parametrize(("r", "w"), [(1, 2), (2, 1)])
 @pytest.mark.slow
 def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
-    alike: Cluster, r: int, w: int, after_ms: float
+    alike: SlowLinkSimulation, r: int, w: int, after_ms: float
 ) -> None:
     told, seen = alike.predicted(r, w, after_ms), alike.observed(r, w, after_ms)
     check(told, seen)
@@ -125,7 +125,7 @@ def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
 
 @pytest.mark.parametrize(("r", "w"), [(2, 2), (1, 3), (3, 1)])
 @pytest.mark.slow
-def test_overlapping_quorums_never_give_a_stale_read(alike: Cluster, r: int, w: int) -> None:
+def test_overlapping_quorums_never_give_a_stale_read(alike: SlowLinkSimulation, r: int, w: int) -> None:
     assert alike.elements[r, w]["certain"]
     assert alike.observed(r, w, 0.0) == 1.0
 
@@ -133,7 +133,7 @@ def test_overlapping_quorums_never_give_a_stale_read(alike: Cluster, r: int, w: 
 @pytest.mark.slow
 def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_estimate() -> None:
     """The link from node 1 to node 3 is ten times as slow as the way back. The age of replies reveals the direction."""
-    cluster = Cluster({**every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
+    cluster = SlowLinkSimulation({**every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
     for after_ms in (2.0, 10.0):
         told, seen = cluster.predicted(1, 1, after_ms), cluster.observed(1, 1, after_ms)
         check(told, seen)
@@ -141,7 +141,7 @@ def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_e
 
 @pytest.mark.parametrize("w", [2, 3])
 @pytest.mark.slow
-def test_predicted_waits_match_those_of_the_requests(alike: Cluster, w: int) -> None:
+def test_predicted_waits_match_those_of_the_requests(alike: SlowLinkSimulation, w: int) -> None:
     loop = alike.simulation.loop
     waits: list[float] = []
     for number in range(OBSERVED):

@@ -21,7 +21,7 @@ for seed in (1, 2, 3):
 """
 
 
-def hashes_in_a_process_of_its_own(hash_seed: str) -> list[str]:
+def hashes_in_new_process(hash_seed: str) -> list[str]:
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
     finished = subprocess.run(
         [sys.executable, "-c", PROGRAM], env=environment, capture_output=True, text=True, check=True, timeout=120
@@ -32,8 +32,8 @@ def hashes_in_a_process_of_its_own(hash_seed: str) -> list[str]:
 @pytest.mark.slow
 def test_equal_seeds_give_equal_traces_across_processes() -> None:
     here = [run(seed, OPTIONS).trace_hash for seed in SEEDS]
-    assert hashes_in_a_process_of_its_own("1") == here
-    assert hashes_in_a_process_of_its_own("4242") == here
+    assert hashes_in_new_process("1") == here
+    assert hashes_in_new_process("4242") == here
     assert len(set(here)) == len(SEEDS)
 
 

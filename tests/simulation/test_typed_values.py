@@ -41,7 +41,7 @@ def test_without_faults_every_change_succeeds() -> None:
     assert {name for name in outcome.operations if "cells" in name} == {"cells changed", "cells read"}
 
 
-class Past:
+class KeyHistory:
     """The history of one key, and its final record."""
 
     def __init__(self, kind: bytes) -> None:
@@ -49,7 +49,7 @@ class Past:
         self.elements = ElementHistory()
         self.write = ElementWrite(None, 1 << 48, 1, 1)
 
-    def has(self, change: Change, began: int, ended: int | None, stored: bool = True) -> Past:
+    def has(self, change: Change, began: int, ended: int | None, stored: bool = True) -> KeyHistory:
         """Add `change` with its start and end time. An end of None means that its outcome is unknown."""
         entry = ElementWriteEntry(self.key, 0, change, began)
         if ended is not None:
@@ -67,36 +67,36 @@ class Past:
 
 def test_increments_count_once_and_unknown_ones_at_most_once() -> None:
     one = Change(ADD, COUNTER, 1)
-    assert Past(COUNTER).has(one, 1, 2).has(one, 3, None).violations() == []
-    assert Past(COUNTER).has(one, 1, 2).has(one, 3, None, stored=False).violations() == []
-    lost = Past(COUNTER).has(one, 1, 2).has(one, 3, 4, stored=False)
+    assert KeyHistory(COUNTER).has(one, 1, 2).has(one, 3, None).violations() == []
+    assert KeyHistory(COUNTER).has(one, 1, 2).has(one, 3, None, stored=False).violations() == []
+    lost = KeyHistory(COUNTER).has(one, 1, 2).has(one, 3, 4, stored=False)
     assert lost.violations() == ["has 1 increments of client 0, and there were 2 to 2, in the end"]
-    doubled = Past(COUNTER).has(one, 1, None)
+    doubled = KeyHistory(COUNTER).has(one, 1, None)
     doubled.write.apply((one,))
     assert doubled.violations() == ["has 2 increments of client 0, and there were 0 to 1, in the end"]
 
 
 def test_the_checker_requires_added_members_to_stay_and_removed_ones_not_to_return() -> None:
     add, remove = Change(ASSIGN, SET + b"m1"), Change(REMOVE, SET + b"m1")
-    assert Past(SET).has(add, 1, 2, stored=False).violations() == ["lacks b'sm1', in the end"]
-    assert Past(SET).has(add, 1, 2).has(remove, 3, 4, stored=False).violations() == ["has b'sm1', in the end"]
-    assert Past(SET).has(add, 1, 2).has(remove, 3, 4, stored=False).violations(strict=False) == []
-    concurrent = Past(SET).has(add, 1, 3).has(remove, 2, 4)
+    assert KeyHistory(SET).has(add, 1, 2, stored=False).violations() == ["lacks b'sm1', in the end"]
+    assert KeyHistory(SET).has(add, 1, 2).has(remove, 3, 4, stored=False).violations() == ["has b'sm1', in the end"]
+    assert KeyHistory(SET).has(add, 1, 2).has(remove, 3, 4, stored=False).violations(strict=False) == []
+    concurrent = KeyHistory(SET).has(add, 1, 3).has(remove, 2, 4)
     assert concurrent.violations() == [], "either is right"
     assert concurrent.has(add, 5, 6, stored=False).violations() == ["lacks b'sm1', in the end"]
 
 
 def test_fields_have_the_value_that_was_written_last() -> None:
     first, second = Change(ASSIGN, HASH + b"m1", b"1"), Change(ASSIGN, HASH + b"m1", b"2")
-    assert Past(HASH).has(first, 1, 2).has(second, 3, 4).violations() == []
-    late = Past(HASH).has(first, 1, 2).has(second, 3, 4, stored=False)
+    assert KeyHistory(HASH).has(first, 1, 2).has(second, 3, 4).violations() == []
+    late = KeyHistory(HASH).has(first, 1, 2).has(second, 3, 4, stored=False)
     assert late.violations() == ["has b'1' in b'hm1', which was overwritten, in the end"]
     late.elements.by_key[late.key].pop(0)
     assert late.violations() == ["has b'1' in b'hm1', which was never written, in the end"]
 
 
 def test_reads_are_checked_until_a_data_loss_that_the_guarantees_allow() -> None:
-    past = Past(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
+    past = KeyHistory(COUNTER).has(Change(ADD, COUNTER, 1), 1, 2)
     past.elements.reads.append(ElementReadEntry(past.key, 3, 4, 0, {}, {}))
     assert past.violations() == ["has 0 increments of client 0, and there were 1 to 1, read from 3 to 4 µs"]
     assert past.violations(strict=False) == []

@@ -12,7 +12,7 @@ from quorate.base.errors import Unavailable
 from quorate.base.keyspace import canonical_name
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 from tests.http_requests import Reply, ask
-from tests.patience import answered
+from tests.patience import retry_until_answered
 
 pytestmark = pytest.mark.integration
 
@@ -52,7 +52,7 @@ def test_the_largest_value_goes_through_every_node(shared_cluster: Cluster) -> N
             raise Unavailable(reply.json()["detail"])
         return reply
 
-    assert answered(partial(decided, 1, "PUT", value)).status == 204
+    assert retry_until_answered(partial(decided, 1, "PUT", value)).status == 204
     for number in (1, 2, 3):
-        assert answered(partial(decided, number, "GET")).body == value
+        assert retry_until_answered(partial(decided, number, "GET")).body == value
     assert ask(shared_cluster, 1, "PUT", path, value + b"x").status == 413

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.cli.connections.link import Link
-from tests.background_load import Users, live_through
+from tests.background_load import BackgroundClients, run_during_fault
 from tests.conftest import MakeCluster
 from tests.settled import eventually
 
@@ -21,11 +21,11 @@ def n5_is_missed(link: Link) -> bool:
 def test_a_killed_node_fails_no_request_and_loses_no_write(make_cluster: MakeCluster) -> None:
     five = make_cluster(5, patient=True)
 
-    def trouble(users: Users) -> None:
+    def trouble(users: BackgroundClients) -> None:
         five.node(5).kill()
         users.wait_for(300)
         with Link(five.address(1)) as link:
             eventually("n5 is down, and a fallback has hints for it", lambda: n5_is_missed(link))
         five.restart(5)
 
-    live_through(five, "killed", trouble)
+    run_during_fault(five, "killed", trouble)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import free_base_port
-from tests.integration.running_up import Up, wait_until_gone
+from tests.integration.running_up import UpProcess, wait_until_gone
 from tests.patience import run_patiently
 
 pytestmark = pytest.mark.integration
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.integration
 @pytest.mark.extended
 def test_a_cluster_starts_serves_stops_and_resumes(tmp_path: Path) -> None:
     port = free_base_port()
-    with Up(tmp_path / "data", port) as first:
+    with UpProcess(tmp_path / "data", port) as first:
         ready = first.wait_for("ready")
         assert ready["nodes"] == {f"n{i}": f"127.0.0.1:{port + i}" for i in (1, 2, 3)}
         assert run_patiently("put", "b", "k", "kept", "--node", ready["nodes"]["n1"]).returncode == 0
@@ -23,7 +23,7 @@ def test_a_cluster_starts_serves_stops_and_resumes(tmp_path: Path) -> None:
     assert "Stopped cleanly." in first.log()
     for pid in first.pids.values():
         wait_until_gone(pid)
-    with Up(tmp_path / "data", None) as again:
+    with UpProcess(tmp_path / "data", None) as again:
         ready = again.wait_for("ready")
         assert run_patiently("get", "b", "k", "--node", ready["nodes"]["n3"]).stdout == b"kept"
         assert again.end(signal.SIGTERM) == 0

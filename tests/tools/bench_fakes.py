@@ -13,7 +13,7 @@ class FakeSibling:
         self.data = data
 
 
-class Got:
+class FakeGetResult:
     def __init__(self, context: str, data: bytes | None) -> None:
         self.context = context
         self.siblings = [] if data is None else [FakeSibling(data)]
@@ -44,7 +44,7 @@ class FakeBucket:
     async def get(self, key: bytes) -> Any:
         self.gets += 1
         await asyncio.sleep(0)
-        return Got(str(self.versions.get(key, "")), self.values.get(key))
+        return FakeGetResult(str(self.versions.get(key, "")), self.values.get(key))
 
     async def put(self, key: bytes, value: Any, context: Any = None) -> str:
         self.calls += 1

@@ -15,7 +15,7 @@ from quorate_testing.bench.arrivals import TICK_S, closed_loop, open_loop
 from quorate_testing.bench.checked import CheckedBench
 from quorate_testing.bench.load import Bench, Load
 from quorate_testing.bench.recorded import PhaseRecorder
-from tests.tools.bench_fakes import FakeBucket, Got
+from tests.tools.bench_fakes import FakeBucket, FakeGetResult
 
 pytestmark = pytest.mark.usefixtures("counted_load")
 
@@ -173,7 +173,7 @@ def test_a_lost_put_is_reported_as_a_stale_read_and_a_lost_key() -> None:
     class Forgetful(FakeBucket):
         async def get(self, key: bytes) -> Any:
             got = await super().get(key)
-            return Got(got.context, bytes(8)) if self.calls > 60 and key == b"user%012d" % 7 else got
+            return FakeGetResult(got.context, bytes(8)) if self.calls > 60 and key == b"user%012d" % 7 else got
 
     async def bench() -> None:
         runner = CheckedBench(Forgetful(), LOAD)

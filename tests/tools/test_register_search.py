@@ -23,16 +23,16 @@ def cas(expected: object, value: object, start: int, end: int) -> Operation:
     return Operation(CAS, value, start, end, expected=expected)
 
 
-def missed(expected: object, value: object, start: int, end: int) -> Operation:
+def failed_cas(expected: object, value: object, start: int, end: int) -> Operation:
     """A compare-and-set that found another value."""
     return Operation(CAS, value, start, end, expected=expected, swapped=False)
 
 
-def unsure(expected: object, value: object, start: int, end: int | None = None) -> Operation:
+def unknown_cas(expected: object, value: object, start: int, end: int | None = None) -> Operation:
     return Operation(CAS, value, start, end, UNKNOWN, expected)
 
 
-def added(amount: int, start: int) -> Operation:
+def unanswered_increment(amount: int, start: int) -> Operation:
     """An increment that got no answer."""
     return Operation(ADD, amount, start, None, UNKNOWN)
 
@@ -52,19 +52,28 @@ GOOD_CAS = {
     ],
     "a write of what only has to exist": [write(1, 0, 1), cas(SOMETHING, 2, 2, 3), read(2, 4, 5)],
     "an unknown write that made it exist": [unknown(1, 0), cas(SOMETHING, 2, 2, 3)],
-    "two unknown increments of which only the sum is seen": [added(2, 0), added(3, 0), read(5, 9, 10)],
-    "an unknown increment that never appears": [write(1, 0, 1), added(2, 2), read(1, 9, 10), cas(1, 5, 11, 12)],
-    "an unknown increment of an unknown write": [unknown(7, 0), added(2, 0), read(9, 9, 10)],
+    "two unknown increments of which only the sum is seen": [
+        unanswered_increment(2, 0),
+        unanswered_increment(3, 0),
+        read(5, 9, 10),
+    ],
+    "an unknown increment that never appears": [
+        write(1, 0, 1),
+        unanswered_increment(2, 2),
+        read(1, 9, 10),
+        cas(1, 5, 11, 12),
+    ],
+    "an unknown increment of an unknown write": [unknown(7, 0), unanswered_increment(2, 0), read(9, 9, 10)],
     "a chain": [cas(None, 1, 0, 1), cas(1, 2, 2, 3), cas(2, None, 4, 5), read(None, 6, 7)],
     "a chain that only one order of what overlaps explains": [cas(2, 3, 0, 9), cas(1, 2, 0, 9), cas(None, 1, 0, 9)],
-    "one of two wins": [write(1, 0, 1), cas(1, 2, 2, 9), missed(1, 3, 2, 9), read(2, 10, 11)],
+    "one of two wins": [write(1, 0, 1), cas(1, 2, 2, 9), failed_cas(1, 3, 2, 9), read(2, 10, 11)],
     "there and back, and there again": [cas(None, 1, 0, 1), cas(1, None, 2, 3), cas(None, 1, 4, 5)],
     "one that changes nothing": [write(1, 0, 1), cas(1, 1, 2, 3), cas(1, 1, 2, 3), read(1, 4, 5)],
-    "an unknown one that appears late": [write(1, 0, 1), unsure(1, 2, 2), read(1, 5, 6), read(2, 90, 91)],
-    "an unknown one that never appears": [write(1, 0, 1), unsure(1, 2, 2), cas(1, 3, 90, 91)],
-    "an unknown one that only a miss has noticed": [write(1, 0, 1), unknown(2, 2), missed(1, 3, 90, 91)],
-    "an unknown one that found something else": [write(1, 0, 1), unsure(7, 2, 2), read(1, 5, 6)],
-    "an unknown one before what follows its end": [unsure(None, 1, 0, 5), read(1, 9, 10), cas(1, 2, 11, 12)],
+    "an unknown one that appears late": [write(1, 0, 1), unknown_cas(1, 2, 2), read(1, 5, 6), read(2, 90, 91)],
+    "an unknown one that never appears": [write(1, 0, 1), unknown_cas(1, 2, 2), cas(1, 3, 90, 91)],
+    "an unknown one that only a miss has noticed": [write(1, 0, 1), unknown(2, 2), failed_cas(1, 3, 90, 91)],
+    "an unknown one that found something else": [write(1, 0, 1), unknown_cas(7, 2, 2), read(1, 5, 6)],
+    "an unknown one before what follows its end": [unknown_cas(None, 1, 0, 5), read(1, 9, 10), cas(1, 2, 11, 12)],
     "a write of what is there, which matters later": [
         cas(None, 1, 0, 1),
         unknown(3, 2),
@@ -78,21 +87,26 @@ GOOD_CAS = {
 BAD_CAS = {
     "a delete that did nothing": [write(1, 0, 1), cas(ANYTHING, None, 2, 3), read(1, 4, 5)],
     "a write of what did not exist": [cas(SOMETHING, 2, 0, 1)],
-    "an increment that was counted twice": [write(1, 0, 1), added(2, 2), read(5, 9, 10)],
-    "an increment that comes and goes": [write(1, 0, 1), added(2, 2), read(3, 4, 5), read(1, 9, 10)],
+    "an increment that was counted twice": [write(1, 0, 1), unanswered_increment(2, 2), read(5, 9, 10)],
+    "an increment that comes and goes": [write(1, 0, 1), unanswered_increment(2, 2), read(3, 4, 5), read(1, 9, 10)],
     "two from one value": [write(1, 0, 1), cas(1, 2, 2, 9), cas(1, 3, 2, 9)],
     "a lost update": [write(1, 0, 1), cas(1, 2, 2, 3), read(1, 4, 5)],
-    "a miss that had no reason": [write(1, 0, 1), missed(1, 2, 2, 3)],
+    "a miss that had no reason": [write(1, 0, 1), failed_cas(1, 2, 2, 3)],
     "a swap of what was gone": [write(1, 0, 1), write(2, 2, 3), cas(1, 3, 4, 5)],
     "a chain in the wrong order": [cas(1, 2, 0, 1), cas(None, 1, 2, 3)],
     "one that failed and is seen": [write(1, 0, 1), Operation(CAS, 2, 2, 3, FAILED, 1), read(2, 4, 5)],
     "an unknown one that appears twice": [
-        unsure(None, 1, 0),
+        unknown_cas(None, 1, 0),
         cas(1, 2, 2, 3),
         cas(2, None, 4, 5),
         cas(1, 3, 6, 7),
     ],
-    "an unknown one after its end": [unsure(None, 1, 0, 5), cas(None, 2, 6, 7), cas(2, None, 8, 9), read(1, 10, 11)],
+    "an unknown one after its end": [
+        unknown_cas(None, 1, 0, 5),
+        cas(None, 2, 6, 7),
+        cas(2, None, 8, 9),
+        read(1, 10, 11),
+    ],
 }
 
 
@@ -117,14 +131,14 @@ def test_the_explanation_says_what_the_register_held() -> None:
     assert judgement.offenders == (read(1, 4, 5),)
 
 
-def hard(writers: int) -> list[Operation]:
+def worst_case_history(writers: int) -> list[Operation]:
     """Writes that all overlap, and a read of a value that none of them wrote last. Every order has to be tried."""
     together = [write(number, 0, 1_000) for number in range(1, writers + 1)]
     return [*together, read(1, 2_000, 2_001), read(2, 2_002, 2_003)]
 
 
 def test_a_search_that_reaches_its_bound_is_undecided() -> None:
-    judgement = search(hard(12), states_max=500)
+    judgement = search(worst_case_history(12), states_max=500)
     assert judgement.verdict == UNDECIDED
     assert judgement.states == 500
     assert "500 states" in judgement.explanation
@@ -132,7 +146,7 @@ def test_a_search_that_reaches_its_bound_is_undecided() -> None:
 
 def test_memoization_visits_each_set_of_operations_once() -> None:
     """Eight overlapping writes have 40,320 orders, but only 8 · 2⁷ pairs of a finished set and its last write."""
-    judgement = search(hard(8))
+    judgement = search(worst_case_history(8))
     assert judgement.verdict == NOT_LINEARIZABLE
     assert 128 < judgement.states <= 8 * 2**7 + 1
 

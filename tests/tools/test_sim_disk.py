@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.base.ports import OpenReport, Space, Witness
 from quorate_testing.sim.machine.disk import Disk
-from tests.conformance.sim_lab import SimLab
+from tests.conformance.simulated_engines import SimulatedEngines
 
 END = b"\xff" * 8
 
@@ -18,7 +18,7 @@ def contents(disk: Disk) -> dict[bytes, bytes]:
 
 
 def test_syncs_answer_later_on_the_loop() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])
     assert lab.disk.unsynced_batches() == 1
@@ -31,7 +31,7 @@ def test_syncs_answer_later_on_the_loop() -> None:
 def test_power_loss_keeps_what_was_synced_and_a_prefix_of_the_rest(
     batches: list[tuple[bytes, bytes | None]], data: st.DataObject
 ) -> None:
-    lab = SimLab(data.draw(st.integers(0, 1_000)))
+    lab = SimulatedEngines(data.draw(st.integers(0, 1_000)))
     engine = lab.open()
     synced = data.draw(st.integers(0, len(batches)))
     twin: dict[bytes, bytes] = {}
@@ -61,7 +61,7 @@ def test_power_loss_keeps_what_was_synced_and_a_prefix_of_the_rest(
 def test_a_power_loss_can_drop_any_number_of_unsynced_writes() -> None:
     lengths = set()
     for seed in range(40):
-        lab = SimLab(seed)
+        lab = SimulatedEngines(seed)
         engine = lab.open()
         for number in range(3):
             engine.write([(Space.DATA, b"k%d" % number, b"v")])
@@ -71,7 +71,7 @@ def test_a_power_loss_can_drop_any_number_of_unsynced_writes() -> None:
 
 
 def test_each_kind_of_shutdown_is_reported() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
     engine.write([(Space.DATA, b"k", b"v")])
@@ -98,7 +98,7 @@ def test_each_kind_of_shutdown_is_reported() -> None:
 
 
 def test_a_sync_covers_what_was_written_before_it_and_nothing_later() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"a", b"1")])
     done: list[object] = []
@@ -110,7 +110,7 @@ def test_a_sync_covers_what_was_written_before_it_and_nothing_later() -> None:
 
 
 def test_the_sync_of_a_dead_process_is_never_reported() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"a", b"1")])
     done: list[object] = []
@@ -122,7 +122,7 @@ def test_the_sync_of_a_dead_process_is_never_reported() -> None:
 
 
 def test_a_dead_process_touches_no_disk() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     lab.die()
     with pytest.raises(AssertionError, match="dead process"):
@@ -130,7 +130,7 @@ def test_a_dead_process_touches_no_disk() -> None:
 
 
 def test_a_bit_flip_changes_one_bit_and_is_erased_by_the_next_write() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"\x00\x00\x00"), (Space.DATA, b"other", b"\x00")])
     for bit in (0, 9, 1_000_003):
@@ -142,7 +142,7 @@ def test_a_bit_flip_changes_one_bit_and_is_erased_by_the_next_write() -> None:
 
 
 def test_data_that_was_written_back_survives_a_power_loss() -> None:
-    lab = SimLab()
+    lab = SimulatedEngines()
     lab.open().write([(Space.DATA, b"k", b"v")])
     lab.disk.write_back()
     lab.die()

@@ -38,7 +38,7 @@ STEPS = st.lists(
 )
 
 
-class Pair:
+class DiskAndEngine:
     """Applies the same operations to the simulated disk and to the unreliable engine."""
 
     def __init__(self) -> None:
@@ -106,14 +106,14 @@ class Pair:
 @given(STEPS)
 @pytest.mark.extended
 def test_the_simulated_disk_fails_like_the_unreliable_engine(steps: list[tuple[object, ...]]) -> None:
-    pair = Pair()
+    pair = DiskAndEngine()
     for step in steps:
         pair.both_do(step)
         pair.check()
 
 
 def test_an_engine_that_has_failed_stays_broken_on_a_healthy_disk() -> None:
-    pair = Pair()
+    pair = DiskAndEngine()
     pair.disk.fail_with(StorageError("ENOSPC"), WRITES)
     with pytest.raises(StorageError):
         pair.mine.write([(Space.DATA, b"k", b"v")])
@@ -124,7 +124,7 @@ def test_an_engine_that_has_failed_stays_broken_on_a_healthy_disk() -> None:
     assert pair.mine.get(Space.DATA, b"first") == b"1", "it still reads"
 
 
-class Bench:
+class QuietSimulation:
     """A cluster of three without clients and faults."""
 
     def __init__(self) -> None:
@@ -150,7 +150,7 @@ class Bench:
 
 
 def test_a_node_is_fenced_by_its_disk_until_it_is_restarted() -> None:
-    bench = Bench()
+    bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fail_with(StorageError("EIO: input/output error"), SYNCS)
     bench.put(1)
@@ -166,7 +166,7 @@ def test_a_node_is_fenced_by_its_disk_until_it_is_restarted() -> None:
 
 
 def test_a_node_refuses_writes_while_its_disk_is_nearly_full_and_needs_no_restart() -> None:
-    bench = Bench()
+    bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fill(0.01)
     bench.cluster.on_disk_filled(machine)
@@ -179,7 +179,7 @@ def test_a_node_refuses_writes_while_its_disk_is_nearly_full_and_needs_no_restar
 
 
 def test_no_store_is_opened_on_a_disk_that_fails() -> None:
-    bench = Bench()
+    bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fail_with(StorageError("EIO"), READS)
     bench.cluster.kill(1)
@@ -192,7 +192,7 @@ def test_no_store_is_opened_on_a_disk_that_fails() -> None:
 
 def test_the_check_catches_a_node_that_does_not_report_its_failed_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "on_disk_failed", lambda self, error: None)
-    bench = Bench()
+    bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fail_with(StorageError("EIO"), SYNCS)
     bench.put(1)
@@ -211,7 +211,7 @@ def test_the_check_catches_an_acknowledgement_after_a_disk_failure(monkeypatch: 
             callback(argument, True)  # type: ignore[operator]
 
     monkeypatch.setattr(CommitQueue, "_fail", lie)
-    bench = Bench()
+    bench = QuietSimulation()
     bench.cluster.machines[1].disk.fail_with(StorageError("EIO"), SYNCS)
     bench.put(2)
     assert "said" in bench.simulation.fence_check.violations[0].message

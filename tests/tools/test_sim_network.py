@@ -66,7 +66,7 @@ class Listener:
         raise AssertionError("every node runs once here")
 
 
-class Lab:
+class NetworkFixture:
     """A few listeners on one network."""
 
     def __init__(self, seed: int = 0, nodes: int = 2) -> None:
@@ -105,14 +105,14 @@ class Lab:
 
 
 def test_members_connect_to_each_other_and_not_to_themselves() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     for number, listener in lab.listeners.items():
         assert sorted(listener.links) == [f"+{other}" for other in (1, 2, 3) if other != number]
         assert not lab.transports[number].connected(number)
 
 
 def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     for number in range(5):
         assert lab.send(1, 2, number)
     lab.run(100)
@@ -121,7 +121,7 @@ def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
 
 
 def test_a_listener_records_by_its_own_clock_when_it_last_heard_a_peer() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     assert lab.transports[2].heard_ms(3) == -inf
     lab.send(1, 2, 0)
     lab.run(100)
@@ -136,7 +136,7 @@ def test_a_listener_records_by_its_own_clock_when_it_last_heard_a_peer() -> None
 
 def test_frames_keep_their_order_unless_the_link_reorders() -> None:
     def order(reordering: float) -> list[int]:
-        lab = Lab()
+        lab = NetworkFixture()
         link = lab.network.links[1, 2]
         link.set_delay(0.1, 20.0)
         link.reordering = reordering
@@ -153,7 +153,7 @@ def test_frames_keep_their_order_unless_the_link_reorders() -> None:
 
 
 def test_a_lossy_link_drops_frames_and_a_duplicating_link_repeats_them() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.network.links[1, 2].loss = 0.5
     lab.network.links[2, 1].duplication = 0.5
     for number in range(100):
@@ -168,14 +168,14 @@ def test_a_lossy_link_drops_frames_and_a_duplicating_link_repeats_them() -> None
 
 
 def test_nothing_is_sent_without_a_connection() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.die(2)
     lab.run(100)
     assert not lab.send(1, 2, 7)
 
 
 def test_a_killed_process_resets_its_peers_and_its_next_incarnation_gets_new_connections() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.send(1, 2, 1)
     lab.die(2)
     lab.run(20)
@@ -188,7 +188,7 @@ def test_a_killed_process_resets_its_peers_and_its_next_incarnation_gets_new_con
 
 
 def test_a_lost_machine_is_noticed_after_silence() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.die(2, silently=True)
     lab.run(PEER_SILENCE_TIMEOUT_MS - 10)
     assert lab.transports[1].connected(2)
@@ -197,7 +197,7 @@ def test_a_lost_machine_is_noticed_after_silence() -> None:
 
 
 def test_a_short_block_delays_frames_and_their_age_shows_it() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.send(1, 2, 0)
     lab.run(10)
     lab.network.block(1, 2)
@@ -212,7 +212,7 @@ def test_a_short_block_delays_frames_and_their_age_shows_it() -> None:
 
 
 def test_a_long_one_way_block_closes_the_connection_on_both_sides() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.network.block(1, 2)
     lab.send(1, 2, 1)
     lab.run(SILENCE_MS + 50)
@@ -226,7 +226,7 @@ def test_a_long_one_way_block_closes_the_connection_on_both_sides() -> None:
 
 
 def test_a_partition_is_noticed_by_each_side_and_heals() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     for source, target in ((1, 2), (2, 1)):
         lab.network.block(source, target)
     lab.run(2 * SILENCE_MS)
@@ -239,7 +239,7 @@ def test_a_partition_is_noticed_by_each_side_and_heals() -> None:
 
 
 def test_a_reset_cuts_both_sides_and_they_dial_again() -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     lab.send(1, 2, 5)
     lab.network.reset(1, 2)
     lab.run(2_000)
@@ -249,7 +249,7 @@ def test_a_reset_cuts_both_sides_and_they_dial_again() -> None:
 
 @pytest.mark.parametrize(("pause_ms", "links"), [(1_000, ["+2"]), (4_000, ["+2", "-2", "+2"])])
 def test_a_process_that_pauses_too_long_is_disconnected(pause_ms: int, links: list[str]) -> None:
-    lab = Lab()
+    lab = NetworkFixture()
     until_us = lab.loop.now_us + pause_ms * 1000
     lab.processes[2].pause(until_us)
     lab.network.process_paused(2, until_us)
@@ -260,7 +260,7 @@ def test_a_process_that_pauses_too_long_is_disconnected(pause_ms: int, links: li
 
 @pytest.mark.parametrize("seed", range(20))
 def test_every_connect_is_followed_by_one_disconnect_whatever_happens(seed: int) -> None:
-    lab = Lab(seed, nodes=3)
+    lab = NetworkFixture(seed, nodes=3)
     rng = Streams(seed).stream("test")
     acts: list[Callable[[], None]] = [
         lambda: lab.network.block(1, 2),
@@ -279,7 +279,9 @@ def test_every_connect_is_followed_by_one_disconnect_whatever_happens(seed: int)
             assert changes == [("+", "-")[turn % 2] for turn in range(len(changes))]
 
 
-def with_members(lab: Lab, number: int, members: tuple[int, ...], removed: int = 0, lingers: bool = False) -> None:
+def with_members(
+    lab: NetworkFixture, number: int, members: tuple[int, ...], removed: int = 0, lingers: bool = False
+) -> None:
     """Make this node use a ring of these members, from which `removed` was removed."""
     departed = [Departed(removed, "")] if removed else []
     chosen = [member for member in lab.ring.members if member.number in members]
@@ -287,7 +289,7 @@ def with_members(lab: Lab, number: int, members: tuple[int, ...], removed: int =
 
 
 def test_a_new_member_that_only_one_side_knows_can_connect() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     lab.die(3)
     lab.run(100)
     with_members(lab, 1, (1, 2))
@@ -297,7 +299,7 @@ def test_a_new_member_that_only_one_side_knows_can_connect() -> None:
 
 
 def test_an_unknown_node_number_cannot_connect_unless_it_is_a_new_member() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     with_members(lab, 3, (1, 3))
     lab.run(2_000)
     assert not lab.transports[3].connected(2) and not lab.transports[2].connected(3)
@@ -305,7 +307,7 @@ def test_an_unknown_node_number_cannot_connect_unless_it_is_a_new_member() -> No
 
 
 def test_a_removed_member_loses_its_connection_and_gets_the_reason() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     with_members(lab, 1, (1, 3), removed=2)
     lab.run(2_000)
     assert lab.linked() == (False, False) and lab.transports[2].connected(3)
@@ -313,7 +315,7 @@ def test_a_removed_member_loses_its_connection_and_gets_the_reason() -> None:
 
 
 def test_a_departing_member_keeps_its_connection_and_may_reconnect() -> None:
-    lab = Lab(nodes=3)
+    lab = NetworkFixture(nodes=3)
     with_members(lab, 1, (1, 3), removed=2, lingers=True)
     lab.run(2_000)
     assert lab.linked() == (True, True)

@@ -46,7 +46,7 @@ def read(at_us: int, clock: VersionVector, *values: tuple[int, int, bytes], r: i
     return ReadEntry(KEY, r, at_us, at_us + 5, clock, [sibling(*value) for value in values], session=session)
 
 
-def judge(
+def run_checks(
     writes: list[WriteEntry],
     reads: list[ReadEntry],
     *stored: Record,
@@ -96,7 +96,7 @@ class TestReadYourWrites:
         self, clock: VersionVector, *, w: int = 2, r: int = 2, session: int = 1, **options: object
     ) -> SessionFindings:
         write = put(b"one", 10, {A: 1}, w=w)
-        return judge([write], [read(30, clock, r=r, session=session)], ONE, **options)  # type: ignore[arg-type]
+        return run_checks([write], [read(30, clock, r=r, session=session)], ONE, **options)  # type: ignore[arg-type]
 
     def test_a_read_that_includes_its_sessions_write_passes_and_is_counted(self) -> None:
         findings = self.judge({A: 1})
@@ -119,10 +119,10 @@ class TestReadYourWrites:
         assert found(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
 
     def test_a_sloppy_write_promises_nothing(self) -> None:
-        assert found(judge([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
+        assert found(run_checks([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
 
     def test_a_read_that_began_before_the_acknowledgement_may_miss_the_write(self) -> None:
-        assert found(judge([put(b"one", 10, {A: 1})], [read(15, {})], ONE)) == []
+        assert found(run_checks([put(b"one", 10, {A: 1})], [read(15, {})], ONE)) == []
 
     @pytest.mark.parametrize("loss_us", [10, 12, 20, 30, 35])
     def test_a_loss_since_the_write_began_excuses_a_miss(self, loss_us: int) -> None:
@@ -137,8 +137,8 @@ class TestReadYourWrites:
 
     def test_an_acknowledgement_that_fits_two_dots_requires_nothing(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
-        assert found(judge([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
-        assert found(judge([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
+        assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
+        assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
         assert found(self.judge({}, tombstones=collected(25, {A: 1}))) == []
@@ -156,7 +156,7 @@ class TestMonotonicReads:
         """Check two reads of session 1, after session 2 has put A's first event, which may be acknowledged."""
         write = put(b"one", 10, {A: 1} if acked else None, session=2)
         reads = [read(20, first), read(40, later, r=r)]
-        return found(judge([write], reads, ONE, **options))  # type: ignore[arg-type]
+        return found(run_checks([write], reads, ONE, **options))  # type: ignore[arg-type]
 
     def test_a_read_of_all_replicas_includes_everything_read_before(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
@@ -180,14 +180,14 @@ class TestMonotonicReads:
 
     def test_writes_that_were_unacknowledged_or_in_flight_during_a_loss_are_not_required(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
-        assert found(judge([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
+        assert found(run_checks([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
     def test_an_older_acknowledged_write_is_required_even_if_the_last_one_is_not(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
-        assert found(judge(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
+        assert found(run_checks(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
         assert self.judge({A: 1}, {}, tombstones=collected(30, {A: 1})) == []
@@ -207,9 +207,9 @@ class TestMonotonicReads:
 
     def test_reads_of_two_sessions_and_sloppy_reads_are_not_compared(self) -> None:
         reads = [read(20, {A: 1}), read(40, {}, r=3, session=2)]
-        assert found(judge([], reads, ONE)) == []
+        assert found(run_checks([], reads, ONE)) == []
         reads[1].session, reads[1].strict = 1, False
-        assert found(judge([], reads, ONE)) == []
+        assert found(run_checks([], reads, ONE)) == []
 
 
 class TestCausality:
@@ -220,60 +220,60 @@ class TestCausality:
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
     def test_a_record_that_includes_a_write_includes_its_context(self, source: Source, guarantee: str) -> None:
-        good = judge(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], ONE, TWO)
+        good = run_checks(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], ONE, TWO)
         assert found(good) == []
         assert good.pairs[guarantee] == 1
-        assert found(judge(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], ONE, TWO)) == [guarantee]
+        assert found(run_checks(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
     def test_a_record_that_includes_a_write_shows_nothing_that_it_replaced(
         self, source: Source, guarantee: str
     ) -> None:
         both = ((A, 1, b"one"), (B, 1, b"two"))
-        assert found(judge(self.writes(source), [read(40, {A: 1, B: 1}, *both)], ONE, TWO)) == [guarantee]
+        assert found(run_checks(self.writes(source), [read(40, {A: 1, B: 1}, *both)], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
     def test_final_records_and_acknowledgements_are_checked_too(self, source: Source, guarantee: str) -> None:
         torn = record({B: 1}, sibling(B, 1, b"two"))
-        assert found(judge(self.writes(source), [], ONE, TWO, finals={KEY: torn})) == [guarantee]
+        assert found(run_checks(self.writes(source), [], ONE, TWO, finals={KEY: torn})) == [guarantee]
         both = record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two"))
-        assert found(judge(self.writes(source), [], ONE, TWO, finals={KEY: both})) == [guarantee]
+        assert found(run_checks(self.writes(source), [], ONE, TWO, finals={KEY: both})) == [guarantee]
         writes = [*self.writes(source), put(b"three", 30, {B: 2})]
-        assert found(judge(writes, [], ONE, TWO)) == [guarantee]
+        assert found(run_checks(writes, [], ONE, TWO)) == [guarantee]
 
     def test_an_acknowledgement_need_not_know_a_put_of_which_a_later_event_exists(self) -> None:
         writes = [*self.writes("put"), put(b"three", 30, {B: 2})]
         again = record({A: 2}, sibling(A, 2, b"one"))
-        assert found(judge(writes, [], ONE, again, TWO)) == []
-        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == [Check.MONOTONIC_WRITES]
+        assert found(run_checks(writes, [], ONE, again, TWO)) == []
+        assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == [Check.MONOTONIC_WRITES]
 
     def test_a_replaced_value_of_the_same_actor_is_not_shown(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}), put(b"two", 20, {A: 2}, context={A: 1}, source="put")]
         both = ((A, 1, b"one"), (A, 2, b"two"))
-        assert found(judge(writes, [read(40, {A: 2}, *both)], ONE, second)) == [Check.MONOTONIC_WRITES]
+        assert found(run_checks(writes, [read(40, {A: 2}, *both)], ONE, second)) == [Check.MONOTONIC_WRITES]
 
     def test_the_causal_past_of_an_actors_earlier_writes_is_required_too(self) -> None:
         stored = (ONE, TWO, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
-        assert found(judge(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [Check.MONOTONIC_WRITES]
-        assert found(judge(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
+        assert found(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [Check.MONOTONIC_WRITES]
+        assert found(run_checks(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
 
     def test_no_loss_excuses_an_incomplete_causal_past(self) -> None:
-        assert found(judge(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == [
+        assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == [
             Check.MONOTONIC_WRITES
         ]
 
     def test_a_record_without_the_write_need_not_include_its_causal_past(self) -> None:
-        findings = judge(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
+        findings = run_checks(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
         assert found(findings) == []
         assert findings.pairs[Check.MONOTONIC_WRITES] == 0
 
     def test_a_write_without_a_context_has_no_causal_past(self) -> None:
-        assert found(judge([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
+        assert found(run_checks([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
 
 
-def by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
+def violations_by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
     """(guarantee, when the offending read began), from every pair of operations; without losses."""
     bad: set[tuple[str, int]] = set()
     acked = [
@@ -309,7 +309,7 @@ def by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
     return bad
 
 
-def told(violation: Violation) -> tuple[str, int]:
+def parse_violation(violation: Violation) -> tuple[str, int]:
     """Return (guarantee, start of the offending read), parsed from a violation's message."""
     interval = re.search(r"from (\d+) to", violation.message)
     end = re.search(r"at (\d+) µs", violation.message)
@@ -347,7 +347,7 @@ def test_the_session_checkers_findings_match_the_definition(seed: int) -> None:
     observer = observer_of(*stored)
     history = History(writes, reads)
     findings = check_sessions(history, observer, N)
-    assert {told(violation) for violation in findings.violations if "a read of" in violation.message} == by_definition(
-        history, observer
-    )
+    assert {
+        parse_violation(violation) for violation in findings.violations if "a read of" in violation.message
+    } == violations_by_definition(history, observer)
     assert tuple(findings.pairs) == GUARANTEES

@@ -19,7 +19,7 @@ BUG = Violation(Check.LOST_WRITE, "a write is lost")
 OTHER = Violation(Check.CONVERGENCE, "replicas differ")
 
 
-class World:
+class FakeSimulator:
     """A fake simulator: fault i strikes at second i, and the bug needs some of the faults, and time to show."""
 
     def __init__(self, faults: int, needed: Iterable[int], begins_s: float = 0.0, clients: int = 1) -> None:
@@ -56,7 +56,7 @@ def test_shrinking_keeps_only_the_faults_that_the_bug_needs(
     world: tuple[int, set[int]], begins_s: float, clients: int
 ) -> None:
     faults, needed = world
-    made = World(faults, needed, begins_s, clients)
+    made = FakeSimulator(faults, needed, begins_s, clients)
     shrunk = made.shrinker(SimOptions(seconds=60)).shrink()
     assert shrunk.complete and shrunk.runs == made.runs
     assert set(shrunk.outcome.occurred) == made.needed
@@ -68,7 +68,7 @@ def test_shrinking_keeps_only_the_faults_that_the_bug_needs(
 
 
 def test_a_limit_on_runs_ends_the_search_with_a_failing_run() -> None:
-    world = World(40, {3, 17, 30})
+    world = FakeSimulator(40, {3, 17, 30})
     shrunk = world.shrinker(SimOptions(seconds=60), runs_max=7).shrink()
     assert not shrunk.complete and shrunk.runs == 7
     assert world.run(shrunk.options).violations == [BUG]
@@ -78,7 +78,7 @@ def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:
     def eager(candidates: Iterable[SimOptions]) -> Iterator[Outcome]:
         yield from [world.run(candidate) for candidate in candidates]
 
-    world = World(30, {5, 21})
+    world = FakeSimulator(30, {5, 21})
     options = SimOptions(seconds=60)
     lazily = world.shrinker(options).shrink()
     assert Shrinker(world.run(options), options, eager).shrink() == lazily
@@ -86,7 +86,7 @@ def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:
 
 def test_a_passing_run_cannot_be_shrunk() -> None:
     with pytest.raises(AssertionError, match="only a failing run"):
-        Shrinker(Outcome(1, "", 0, 0, "os", {}, {}, []), SimOptions(), World(1, ()).evaluate)
+        Shrinker(Outcome(1, "", 0, 0, "os", {}, {}, []), SimOptions(), FakeSimulator(1, ()).evaluate)
 
 
 @given(st.sets(st.builds("{}{}".format, st.sampled_from(["f", "m", "d", "j"]), st.integers(0, 30))))

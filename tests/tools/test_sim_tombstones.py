@@ -26,7 +26,7 @@ def tombstone(actor: int, counter: int, at_ms: int) -> Sibling:
 DELETED = Record({A: 2}, [tombstone(A, 2, 20)])
 
 
-class World:
+class ThreeReplicas:
     """Three replicas of one key, and the time before which tombstones may be collected."""
 
     def __init__(self, horizon_ms: int = 100) -> None:
@@ -53,39 +53,39 @@ def test_dead_siblings_and_their_time_of_death_are_identified() -> None:
 
 
 def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None:
-    world = World()
+    world = ThreeReplicas()
     for member in (2, 1, 3, 2):
         assert world.remove(member) == []
     assert world.tombstones.collected == 4
 
 
 def test_an_outdated_replica_forbids_a_removal() -> None:
-    world = World()
+    world = ThreeReplicas()
     world.known[3] = {A: 1}
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
 def test_an_empty_replica_that_never_collected_a_tombstone_forbids_its_removal() -> None:
-    world = World()
+    world = ThreeReplicas()
     world.known[3] = {}
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
 def test_a_replica_that_just_lost_its_disk_does_not_forbid_a_removal() -> None:
-    world = World()
+    world = ThreeReplicas()
     world.known[3] = None
     assert world.remove(1) == []
 
 
 def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
-    assert World(horizon_ms=19).remove(1) == [Check.TOMBSTONES]
-    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == [Check.TOMBSTONES]
-    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == [Check.TOMBSTONES]
-    assert World().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
+    assert ThreeReplicas(horizon_ms=19).remove(1) == [Check.TOMBSTONES]
+    assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x")])) == [Check.TOMBSTONES]
+    assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=101)])) == [Check.TOMBSTONES]
+    assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
 
 
 def test_a_dead_sibling_may_be_dropped_from_a_record_without_confirmation() -> None:
-    world = World()
+    world = ThreeReplicas()
     world.known[2] = {}
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])
     assert world.remove(1, both, Record(both.clock, both.siblings[1:])) == []
@@ -94,7 +94,7 @@ def test_a_dead_sibling_may_be_dropped_from_a_record_without_confirmation() -> N
 
 
 def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
-    world = World()
+    world = ThreeReplicas()
     world.remove(1)
     world.tombstones.stored(1, KEY, DELETED)
     world.tombstones.stored(1, KEY, Record({B: 1}, [value(B, 1, b"new")]))
@@ -118,7 +118,7 @@ def observed(*records: Record | None, tombstones: CollectedTombstones | None = N
 
 
 def test_the_observer_distinguishes_a_collection_from_a_write() -> None:
-    world = World()
+    world = ThreeReplicas()
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"yes, and much longer than what follows")])
     replaced = Record({A: 2, B: 2}, [value(B, 2, b"z")])
     observed(both, replaced, tombstones=world.tombstones)
@@ -128,7 +128,7 @@ def test_the_observer_distinguishes_a_collection_from_a_write() -> None:
 
 
 def test_the_observer_treats_a_damaged_record_as_missing() -> None:
-    world = World()
+    world = ThreeReplicas()
     observer = Observer()
     observer.tombstones = world.tombstones
     observe = observer.of_member(1)
@@ -158,7 +158,7 @@ def checks(violations: list[Violation]) -> list[str]:
 
 
 def test_a_collected_value_does_not_count_as_lost() -> None:
-    world = World()
+    world = ThreeReplicas()
     observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
     writes = [put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2})]
     assert checks(check_no_loss(writes, NOTHING, observer, False)) == [Check.LOST_WRITE, Check.LOST_WRITE]
@@ -169,7 +169,7 @@ def test_a_collected_value_does_not_count_as_lost() -> None:
 
 
 def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
-    world = World()
+    world = ThreeReplicas()
     observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
     for ended_us, expected in ((1_500, []), (900, [Check.STALE_READ])):
         history = History([delete(context={A: 1}, acked={A: 2})], [ReadEntry(KEY, 2, 100, ended_us, {}, [])])

@@ -28,7 +28,7 @@ def come_back_empty(cluster: SmallCluster, number: int) -> None:
     cluster.world.run(10)  # The node receives the buckets' properties.
 
 
-def noted(cluster: SmallCluster, number: int) -> bool:
+def is_marked_as_filling(cluster: SmallCluster, number: int) -> bool:
     """Return whether the disk records that the node is being filled."""
     return (Space.META, BOOTSTRAP_KEY) in cluster.engines[number].data
 

@@ -37,7 +37,7 @@ def array(*items: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
-def got(context: str, *rows: tuple[bytes, str, int]) -> bytes:
+def get_reply(context: str, *rows: tuple[bytes, str, int]) -> bytes:
     encoded = [array(bulk(value), bulk(kind), b":%d\r\n" % time_ms, b":0\r\n") for value, kind, time_ms in rows]
     return array(bulk(context), array(*encoded))
 
@@ -234,7 +234,7 @@ class FakeCluster:
 
     def _get(self, arguments: list[bytes]) -> bytes:
         rows = [self.values[arguments[1]]] if arguments[1] in self.values else []
-        return got(f"c{self.context}", *rows)
+        return get_reply(f"c{self.context}", *rows)
 
     def _put(self, arguments: list[bytes]) -> bytes:
         kind = options(arguments, 3).get(b"TYPE", b"").decode()

@@ -54,7 +54,7 @@ class ConversionCluster(MembershipCluster):
         self.world.run(5)
 
 
-def started(size: int = 3, conflicts: str = "siblings", **more: Any) -> ConversionCluster:
+def converted_cluster(size: int = 3, conflicts: str = "siblings", **more: Any) -> ConversionCluster:
     cluster = ConversionCluster(size, **more)
     cluster.world.run(3_000)
     cluster.convert(conflicts)
@@ -65,9 +65,9 @@ def add(amount: int) -> tuple[Change, ...]:
     return (Change(ADD, COUNTER, amount),)
 
 
-def beside_a_plan(size: int = 5, conflicts: str = "siblings", **more: Any) -> ConversionCluster:
+def cluster_with_stalled_plan(size: int = 5, conflicts: str = "siblings", **more: Any) -> ConversionCluster:
     """A cluster with a plan that lasts until `stalled` is reset."""
-    cluster = started(size, conflicts, **more)
+    cluster = converted_cluster(size, conflicts, **more)
     cluster.put(1, b"k", b"v", bucket=b"other")
     cluster.stalled = True
     cluster.begin_change(1, "lww", b"other")

@@ -54,7 +54,7 @@ def assert_equal_copies(cluster: SmallCluster, key: bytes = b"k") -> None:
     assert len(set(cluster.bodies(key)) - {None}) == 1
 
 
-def behind(cluster: SmallCluster, node: int, *changes: Change) -> None:
+def write_while_cut_off(cluster: SmallCluster, node: int, *changes: Change) -> None:
     """Have the others acknowledge `changes` while `node` is cut off."""
     others = [number for number in cluster.nodes if number != node]
     for other in others:

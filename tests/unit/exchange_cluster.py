@@ -55,7 +55,7 @@ def exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -
     return started(cluster, node, peer, bucket).finish()
 
 
-class Started:
+class RunningExchange:
     """An exchange in progress."""
 
     def __init__(self, cluster: SmallCluster, node: int, peer: int, bucket: bytes) -> None:
@@ -75,8 +75,8 @@ class Started:
         return self.ended[0]
 
 
-def started(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> Started:
-    return Started(cluster, node, peer, bucket)
+def started(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> RunningExchange:
+    return RunningExchange(cluster, node, peer, bucket)
 
 
 def held(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:

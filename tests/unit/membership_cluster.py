@@ -21,7 +21,7 @@ from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.plans.driver import UNSOLICITED
 from tests.unit.small_cluster import SmallCluster, member
-from tests.unit.tree_twin import differing, digests_in
+from tests.unit.tree_model import digests_in, mismatched_trees
 
 KEYS = [b"k%d" % index for index in range(40)]
 CANDIDACY_INTERVAL_MS = 1_000
@@ -157,7 +157,7 @@ class MembershipCluster(SmallCluster):
             for key in held[number]:
                 partition, bucket, _ = split_storage_key(key)
                 assert view.bucket(bucket).placements[partition].stores, f"{number} keeps {key!r} no more"
-            assert differing(self.nodes[number], digests_in(self.engines[number])) == []
+            assert mismatched_trees(self.nodes[number], digests_in(self.engines[number])) == []
         for key in {key for keys in held.values() for key in keys}:
             partition, bucket, _ = split_storage_key(key)
             write_replicas = self.nodes[self.running()[0]].view.bucket(bucket).placements[partition].write_replicas

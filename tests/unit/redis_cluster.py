@@ -89,7 +89,7 @@ def race(cluster: RedisCluster, *sent: tuple[int, int, str]) -> list[Any]:
     return [session.replies()[0] for session in sessions]
 
 
-def apart(cluster: RedisCluster, cases: list[tuple[str, str, str]], wait_ms: int = 0) -> None:
+def write_on_both_sides(cluster: RedisCluster, cases: list[tuple[str, str, str]], wait_ms: int = 0) -> None:
     """For each key: commands before a partition, on one side, and `wait_ms` later on the other."""
     for step, node in enumerate((cluster.first, cluster.first, cluster.second)):
         for number, case in enumerate(cases):
@@ -108,7 +108,7 @@ def send(cluster: MembershipCluster, node: int, line: str) -> Session:
     return session
 
 
-def disagree(cluster: RedisCluster) -> None:
+def cut_between_coordinators(cluster: RedisCluster) -> None:
     """`first` and `second` both coordinate, and both reach the third replica."""
     cluster.cut(cluster.first, cluster.second)
     cluster.world.run(10)
@@ -169,8 +169,10 @@ class Regions(RedisCluster):
         return plan["blocked"]
 
 
-def flat(reply: Any) -> list[Any]:
-    return [part for one in reply for part in flat(one)] if isinstance(reply, list) else [reply] * (reply is not None)
+def flatten(reply: Any) -> list[Any]:
+    return (
+        [part for one in reply for part in flatten(one)] if isinstance(reply, list) else [reply] * (reply is not None)
+    )
 
 
 def reply_of(cluster: RedisCluster, client: Session) -> Any:

@@ -48,7 +48,7 @@ def values_at(cluster: MembershipCluster, number: int) -> dict[bytes, list[bytes
     return found
 
 
-def copies(cluster: MembershipCluster, key: bytes) -> int:
+def count_new_copies(cluster: MembershipCluster, key: bytes) -> int:
     """Count the key's replicas after the plan that hold the new value."""
     view = cluster.nodes[1].view
     assert view.ring.transition is None
@@ -56,7 +56,7 @@ def copies(cluster: MembershipCluster, key: bytes) -> int:
     return sum(b"new-" + key in values_at(cluster, number).get(key, []) for number in replicas)
 
 
-class Puts:
+class HeldPuts:
     """A put of every key, each begun at one of its replicas, whose writes to the others are held."""
 
     def __init__(self, cluster: MembershipCluster, turn: int) -> None:
@@ -99,9 +99,9 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
     cluster.in_haste = False
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
-    puts: Puts | None = None
+    puts: HeldPuts | None = None
     if begun == BEFORE:
-        puts = Puts(cluster, turn)
+        puts = HeldPuts(cluster, turn)
     cluster.begin(1, MembershipChange("replace", f"n{LEAVER}", by=f"n{NEWCOMER}"))
     for stage in (READ_OLD, READ_NEW, AFTER):
         cluster.until_stage(STAGES[stage])
@@ -110,20 +110,20 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
             "all go by the stage",
         )
         if stage == begun:
-            puts = Puts(cluster, turn)
+            puts = HeldPuts(cluster, turn)
         if stage == arriving:
             assert puts is not None and puts.acknowledged() == []
             cluster.release_held(messages_to({LEAVER}))
             cluster.world.run(30)
             early = puts.acknowledged()
             if stage == AFTER:
-                assert [key for key in early if copies(cluster, key) < W] == [], "when it was acknowledged"
+                assert [key for key in early if count_new_copies(cluster, key) < W] == [], "when it was acknowledged"
             cluster.release_held()
     assert puts is not None
     cluster.run_until(lambda: len(puts.answers) == len(KEYS), "all are answered")
     cluster.until_steady()
     assert puts.acknowledged() == list(puts.answers), "the clients saw nothing of it"
-    assert [key for key in KEYS if copies(cluster, key) < W] == [], "and when the plan is over"
+    assert [key for key in KEYS if count_new_copies(cluster, key) < W] == [], "and when the plan is over"
     assert cluster.counter("requests_begun_again") > 0
 
 
@@ -216,7 +216,7 @@ class FlushedEngine(DictEngine):
         super().sync(flushed)
 
 
-class UnpoweredCluster(MembershipCluster):
+class PowerLossCluster(MembershipCluster):
     """A cluster in which a killed node loses the unsynced part of its ledger."""
 
     def boot(self, number: int, newborn: bool = False) -> None:
@@ -239,7 +239,7 @@ class UnpoweredCluster(MembershipCluster):
 @pytest.mark.parametrize(("stage", "after_ms"), MOMENTS)
 @pytest.mark.parametrize("victim", list(VICTIMS))
 def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: Stage | None, after_ms: int) -> None:
-    cluster = UnpoweredCluster(4)
+    cluster = PowerLossCluster(4)
     cluster.stock()
     traffic = Traffic(cluster, [b"hot%d" % index for index in range(10)], clients=10)
     cluster.wait_to_join(FIFTH)
@@ -460,7 +460,7 @@ def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> 
     assert cluster.read(other, b"k") == [b"v"]
 
 
-def removed_with_old_data() -> MembershipCluster:
+def cluster_after_removing_members() -> MembershipCluster:
     """All values are older than `grace`, and some were deleted before that; then three of five members are removed."""
     cluster = MembershipCluster(5, options=OPTIONS)
     cluster.stock()
@@ -477,7 +477,7 @@ def removed_with_old_data() -> MembershipCluster:
 def test_removed_members_hand_over_values_that_are_older_than_the_grace_period() -> None:
     """Nothing is collected during `grace`, or an old value could be mistaken for one that was deleted in the
     meantime."""
-    cluster = removed_with_old_data()
+    cluster = cluster_after_removing_members()
     collect(cluster, 1, 2)
     assert not cluster.counter("records_collected")
     reconnect(cluster)
@@ -487,7 +487,7 @@ def test_removed_members_hand_over_values_that_are_older_than_the_grace_period()
 
 
 def test_absent_removed_members_do_not_keep_tombstones_forever() -> None:
-    cluster = removed_with_old_data()
+    cluster = cluster_after_removing_members()
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster, 1, 2)
     assert cluster.counter("records_collected")

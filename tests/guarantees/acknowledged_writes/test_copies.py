@@ -86,7 +86,7 @@ def assert_joint_placed(ring: StagedRing) -> None:
             assert set(replicas) <= {member.number for member in side.members}, "nobody stands for the other side"
 
 
-def carried_out(ring: StagedRing, plan: Plan) -> StagedRing:
+def run_plan(ring: StagedRing, plan: Plan) -> StagedRing:
     """Return the ring after a plan, and check each of its stages."""
     ring = start(ring, plan)
     while ring.transition is not None:
@@ -105,11 +105,11 @@ def test_no_partition_has_two_replicas_on_one_node_in_any_stage_of_a_plan(member
     quorums = [Quorum(N, 2, 2)]
     ring = staged(create_ring("c" * 32, [make_member(1, members_per_host)], 64, N))
     for number in range(2, 51):
-        ring = carried_out(ring, plan_join(ring, [make_member(number, members_per_host)], quorums))
+        ring = run_plan(ring, plan_join(ring, [make_member(number, members_per_host)], quorums))
     for number in range(1, 47, 2):
-        ring = carried_out(ring, plan_leave(ring, [number], quorums, stopped=number % 4 == 1))
+        ring = run_plan(ring, plan_leave(ring, [number], quorums, stopped=number % 4 == 1))
         newcomer = make_member(ring.last_number + 1, members_per_host)
-        ring = carried_out(ring, plan_replace(ring, [number + 1], [newcomer], quorums))
+        ring = run_plan(ring, plan_replace(ring, [number + 1], [newcomer], quorums))
     assert len(ring.members) == 50 - 23
     assert len(ring.departed) == 2 * 23
 
@@ -138,7 +138,7 @@ def warnings(cluster: MembershipCluster) -> list[str]:
     return [warning["text"] for warning in answer.document["warnings"]]
 
 
-def grown() -> MembershipCluster:
+def grown_to_three_nodes() -> MembershipCluster:
     """Three nodes on three hosts. Half of the keys were written when there was one."""
     cluster = MembershipCluster(1, anti_entropy=True)
     set_bucket(cluster, LASTING, ttl="100000")
@@ -159,7 +159,7 @@ def grown() -> MembershipCluster:
 
 @pytest.mark.parametrize("lost", [1, 2, 3])
 def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lost: int) -> None:
-    cluster = grown()
+    cluster = grown_to_three_nodes()
     cluster.kill(lost)
     for number in cluster.running():
         for key in GROWN_KEYS:
@@ -169,7 +169,7 @@ def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lo
 
 
 def test_a_fourth_host_adds_no_copy() -> None:
-    cluster = grown()
+    cluster = grown_to_three_nodes()
     add_members(cluster, 4)
     assert quorum(cluster) == (3, 2, 2)
 
@@ -190,7 +190,7 @@ def test_an_n_that_the_operator_has_set_stays_until_it_is_reset() -> None:
 
 
 def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
-    cluster = grown()
+    cluster = grown_to_three_nodes()
     refused = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("leave", "n3"), reply))
     assert isinstance(refused, Failure) and "lower n with `quorate bucket set`" in refused.message
     assert isinstance(set_bucket(cluster, DEFAULTS, n="2"), Admin)
@@ -283,7 +283,7 @@ def test_a_rack_that_returns_gets_all_its_data(how: str) -> None:
 OLD = [b"session%d" % index for index in range(40)]
 
 
-def founders_set_back(founders: tuple[int, ...], machine_restarts: bool) -> MembershipCluster:
+def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> MembershipCluster:
     """Restore the founders to before the others joined, and cut them off from those. All hold old tombstones."""
     cluster = MembershipCluster(len(founders), anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
@@ -336,7 +336,7 @@ def test_tombstones_that_a_founder_collected_before_others_joined_count_as_colle
 def test_later_members_keep_their_data_when_a_restored_founder_removes_tombstones(
     founders: tuple[int, ...], machine_restarts: bool
 ) -> None:
-    cluster = founders_set_back(founders, machine_restarts)
+    cluster = restore_founders(founders, machine_restarts)
     for node in cluster.nodes.values():  # A scrub ends with a sweep, which would collect the repaired tombstones.
         node.ports.tasks["scrub"].stop()
     collect(cluster, *founders)

@@ -18,7 +18,7 @@ from tests.guarantees.support.commands import MEMBERS, always_writable, call_wit
 from tests.guarantees.support.links import DELAY_MS, EU, US, between_regions, two_regions
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
 # --- The other side may recreate the key many times before the extension arrives.
 
@@ -62,7 +62,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 def test_emptying_a_recreated_key_keeps_the_retained_expired_string(conflicts: str, change: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
-    apart(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
+    write_on_both_sides(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
     found = [cluster.call(cluster.second, on_numbered_key(number, "GET @")) for number in range(len(writes))]
     assert found == [b"50" if change == "PERSIST @" else None] * len(writes)
 
@@ -102,7 +102,7 @@ def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
     ]
     lines = [f"{others(0)}; PEXPIRE @ 5; wait 10; {replacement}; PEXPIRE @ 5; wait 10", *later, others(99)]
     cluster = tagged_cluster()
-    apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", "; ".join(lines))], wait_ms=2_500)
+    write_on_both_sides(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", "; ".join(lines))], wait_ms=2_500)
     assert cluster.call(cluster.first, on_numbered_key(0, read)) == value
 
 
@@ -130,7 +130,9 @@ def test_a_moved_set_member_does_not_return_when_a_ttl_is_extended() -> None:
         ("ZADD @ 1 a 1 z", "ZADD @ 2 a; ZINCRBY @ 1 a; RENAME @ @x", "ZRANGE @ 0 -1"): [b"z"],
     }
     cluster = tagged_cluster()
-    apart(cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", lines) for creation, lines, _ in expected], 2_500)
+    write_on_both_sides(
+        cluster, [(f"{creation}; EXPIRE @ 2", "PERSIST @", lines) for creation, lines, _ in expected], 2_500
+    )
     assert {
         case: cluster.call(cluster.first, on_numbered_key(at, case[2])) for at, case in enumerate(expected)
     } == expected
@@ -153,7 +155,7 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
     cluster = tagged_cluster()
     interrupt(cluster)
     creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
-    apart(cluster, [(creation, "PERSIST @", generations(9, 30, members))], 2_500)
+    write_on_both_sides(cluster, [(creation, "PERSIST @", generations(9, 30, members))], 2_500)
     assert cluster.call(cluster.first, on_numbered_key(0, "SISMEMBER @ a")) == 1
 
 
@@ -173,7 +175,9 @@ def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
 def test_renaming_a_recreated_key_keeps_the_retained_large_collection(members: str) -> None:
     cluster = tagged_cluster()
-    apart(cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500)
+    write_on_both_sides(
+        cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
+    )
     moved = {"z", *members.split()}
     found = [cluster.call(cluster.first, on_numbered_key(0, read)) for read in ("SCARD @", "SCARD @x")]
     assert found == [len(set(MEMBERS.split()) - moved), len(moved)]

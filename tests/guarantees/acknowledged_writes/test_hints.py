@@ -152,14 +152,14 @@ def test_correcting_a_clock_drops_no_hint(step_hours: int) -> None:
 # --- The hints for a member that leaves go to the key's new replicas. Compare scylladb#20558, #24980.
 
 
-def without(cluster: SmallCluster, gone: int) -> Ring:
+def ring_without(cluster: SmallCluster, gone: int) -> Ring:
     """The ring without the given member, one version later."""
     left = [member(number) for number in cluster.nodes if number != gone]
     ring = create_ring(cluster.ring.cluster_id, left, cluster.ring.partitions)
     return msgspec.structs.replace(ring, version=cluster.ring.version + 1)
 
 
-def adopt(cluster: SmallCluster, ring: Ring, gone: int) -> None:
+def restart_with_ring(cluster: SmallCluster, ring: Ring, gone: int) -> None:
     """Restart all remaining members with the new ring."""
     for number in cluster.nodes:
         if cluster.ports[number].alive:
@@ -188,7 +188,7 @@ def test_hints_for_a_member_that_left_reach_the_current_replicas() -> None:
     for size in (4, 5):
         cluster, gone, keys = scenario(size)
         assert any(gone in by_replica for by_replica in cluster.hints().values())
-        adopt(cluster, without(cluster, gone), gone)
+        restart_with_ring(cluster, ring_without(cluster, gone), gone)
         cluster.world.run(10_000)
         assert cluster.hints() == {}
         for key in keys:
@@ -207,7 +207,7 @@ def test_a_fallback_that_becomes_a_replica_keeps_the_hinted_writes() -> None:
         cluster.kill(home)
     assert isinstance(cluster.put(holder, key, b"only here", w=1), PutResult)
     assert cluster.hints()[holder][gone] == 1
-    adopt(cluster, without(cluster, gone), gone)
+    restart_with_ring(cluster, ring_without(cluster, gone), gone)
     assert cluster.preference_list(key)[0].count(holder) == 1
     cluster.world.run(10_000)
     assert cluster.hints() == {}
@@ -217,7 +217,7 @@ def test_a_fallback_that_becomes_a_replica_keeps_the_hinted_writes() -> None:
 
 def test_a_hint_stays_while_a_replica_is_away_and_other_hints_are_delivered() -> None:
     cluster, gone, keys = scenario(5)
-    adopt(cluster, without(cluster, gone), gone)
+    restart_with_ring(cluster, ring_without(cluster, gone), gone)
     away = 1
     cluster.kill(away)
     cluster.world.run(5_000)
@@ -240,7 +240,7 @@ LEAVER, AWAY, HOLDER = 5, 2, 1
 CHANGES = {"leave": MembershipChange("leave", "n5"), "replace": MembershipChange("replace", "n5", by="n6")}
 
 
-def only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> list[bytes]:
+def keys_only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> list[bytes]:
     """Return the keys with an acknowledged write that exists only in the hint that `holder` keeps for `home`.
 
     It was written with W=1 when the holder could reach no other node. The hints for the other replicas were lost with
@@ -284,7 +284,7 @@ def test_hints_for_a_stopped_member_survive_the_plan(change: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(LEAVER)
-    keys = only_in_a_hint(cluster, HOLDER, LEAVER)
+    keys = keys_only_in_a_hint(cluster, HOLDER, LEAVER)
     cluster.begin(3, msgspec.structs.replace(CHANGES[change], stopped=True))
     cluster.until_steady()
     check_kept(cluster, keys)
@@ -304,7 +304,7 @@ def test_hints_on_a_leaving_member_survive_the_plan(change: str, returns: str) -
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(AWAY)
-    keys = only_in_a_hint(cluster, LEAVER, AWAY)
+    keys = keys_only_in_a_hint(cluster, LEAVER, AWAY)
     cluster.begin(3, CHANGES[change])
     if returns == "during the plan":
         cluster.world.run(300)

@@ -28,10 +28,10 @@ from tests.property.pure_replicas import (
     ActorChoice,
     Disk,
     PureReplicas,
-    by_the_rule,
+    actor_without_epochs,
     epoch_per_key,
     floor_never_raised,
-    member_alone,
+    production_actor_rule,
 )
 from tests.unit.small_cluster import SmallCluster
 
@@ -86,15 +86,15 @@ def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
 @pytest.mark.parametrize(
     ("survives", "weaker_rules"),
     [
-        (wipe_then_write, [member_alone]),
-        (unclean_stop_then_write, [member_alone, epoch_per_key, floor_never_raised]),
-        (old_copy_arrives_first, [member_alone, epoch_per_key]),
+        (wipe_then_write, [actor_without_epochs]),
+        (unclean_stop_then_write, [actor_without_epochs, epoch_per_key, floor_never_raised]),
+        (old_copy_arrives_first, [actor_without_epochs, epoch_per_key]),
     ],
 )
 def test_the_first_write_after_data_loss_survives_only_because_of_the_new_epoch(
     survives, weaker_rules: list[ActorChoice]
 ) -> None:
-    assert survives(by_the_rule)
+    assert survives(production_actor_rule)
     assert [rule for rule in weaker_rules if survives(rule)] == []
 
 
@@ -318,7 +318,7 @@ def restarted(cluster: SmallCluster, number: int, disk: Snapshot | None = None) 
     cluster.world.run(100)
 
 
-def copied(cluster: SmallCluster, number: int) -> Snapshot:
+def copy_disk(cluster: SmallCluster, number: int) -> Snapshot:
     """A copy of a node's disk, made while the node is stopped."""
     cluster.nodes[number].stop()
     cluster.kill(number)
@@ -336,7 +336,7 @@ def put(cluster: SmallCluster, number: int, value: bytes, context: Context | Non
 def with_a_copy_of_n2() -> tuple[SmallCluster, Snapshot]:
     cluster = SmallCluster()
     put(cluster, 2, b"1")
-    return cluster, copied(cluster, 2)
+    return cluster, copy_disk(cluster, 2)
 
 
 def test_a_node_restored_from_an_older_copy_gives_its_next_write_a_new_version() -> None:
@@ -411,7 +411,7 @@ def test_a_restored_disk_is_detected_only_once() -> None:
 # --- A machine that is restored with its memory begins a new incarnation when it reconnects.
 
 
-class Picture(NamedTuple):
+class MachineSnapshot(NamedTuple):
     """A snapshot of a machine's disk and of its memory."""
 
     data: dict[Any, bytes]
@@ -422,10 +422,10 @@ class Picture(NamedTuple):
     frames: dict[tuple[int, int, str], int]
 
 
-def picture_of(cluster: SmallCluster, number: int) -> Picture:
+def snapshot_of(cluster: SmallCluster, number: int) -> MachineSnapshot:
     node = cluster.nodes[number]
     epochs = node.storage.epochs
-    return Picture(
+    return MachineSnapshot(
         dict(cluster.engines[number].data),
         list(node.incarnations._incarnations),
         epochs.floor,
@@ -434,7 +434,7 @@ def picture_of(cluster: SmallCluster, number: int) -> Picture:
     )
 
 
-def set_back(cluster: SmallCluster, number: int, picture: Picture) -> None:
+def restore_snapshot(cluster: SmallCluster, number: int, picture: MachineSnapshot) -> None:
     """Resume the machine from the snapshot: the same process, with the memory that it had then."""
     cluster.kill(number)
     cluster.engines[number].data = dict(picture.data)
@@ -456,10 +456,10 @@ def set_back(cluster: SmallCluster, number: int, picture: Picture) -> None:
 def test_a_machine_that_is_restored_with_its_memory_loses_no_write(since: list[bytes]) -> None:
     cluster = SmallCluster(anti_entropy=len(since) > 1)
     add_sibling(cluster, 2, b"1")
-    picture = picture_of(cluster, 2)
+    picture = snapshot_of(cluster, 2)
     for value in since:
         add_sibling(cluster, 2, value)
-    set_back(cluster, 2, picture)
+    restore_snapshot(cluster, 2, picture)
     cluster.world.run(2_000)
     assert cluster.counter("incarnations_begun_anew") == 1, "once, for all peers"
     add_sibling(cluster, 2, b"4")
@@ -482,7 +482,7 @@ def test_a_lost_connection_begins_no_new_incarnation() -> None:
 def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
     """The same holds for a restored disk."""
     cluster = SmallCluster()
-    picture = picture_of(cluster, 2)
+    picture = snapshot_of(cluster, 2)
     cluster.kill(3)
 
     def set_ttl(node: int, bucket: bytes) -> Any:
@@ -490,7 +490,7 @@ def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
 
     assert isinstance(set_ttl(1, b"sessions"), Admin)
     cluster.world.run(1_000)
-    set_back(cluster, 2, picture)
+    restore_snapshot(cluster, 2, picture)
     cluster.kill(1)
     cluster.world.run(100)
     cluster.join(3)

@@ -30,13 +30,13 @@ from tests.guarantees.support.damage import (
     END,
     STORE,
     check,
-    damaged,
+    damaged_variants,
     files_of,
-    judge,
-    lay_out,
     offsets,
-    quick_folder,
+    open_and_read,
+    ram_folder,
     run_and_be_killed,
+    write_store_files,
 )
 
 # --- The files that identify a node, and its log. Compare riak_core#190, riak_kv#1120.
@@ -72,10 +72,10 @@ def _seen(client: quorate.Client, name: str) -> str | None:
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    yield from quick_folder()
+    yield from ram_folder()
 
 
-def begin(path: Path) -> StartupIdentity:
+def load_identity(path: Path) -> StartupIdentity:
     """Do what a starting node does before it opens the store."""
     directory = DataDirectory.open(path)
     try:
@@ -94,12 +94,12 @@ def names_the_next_step(error: StartupError) -> bool:
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json", "lock"])
 def test_a_node_keeps_its_identity_or_reports_the_damaged_file(node: dict[str, bytes], folder: Path, name: str) -> None:
-    whole = begin(lay_out(folder / "n1", node))
+    whole = load_identity(write_store_files(folder / "n1", node))
     started = refused = 0
-    for what, content in damaged(node[name], TRIED_MAX):
-        path = lay_out(folder / "n1", {**node, name: content})
+    for what, content in damaged_variants(node[name], TRIED_MAX):
+        path = write_store_files(folder / "n1", {**node, name: content})
         try:
-            standing = begin(path)
+            standing = load_identity(path)
         except StartupError as error:
             assert str(path / name) in str(error) and "damaged" in str(error), what
             assert names_the_next_step(error), what
@@ -116,9 +116,9 @@ def test_a_node_keeps_its_identity_or_reports_the_damaged_file(node: dict[str, b
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json"])
 def test_a_missing_file_is_not_mistaken_for_a_new_node(node: dict[str, bytes], folder: Path, name: str) -> None:
-    path = lay_out(folder / "n1", {key: content for key, content in node.items() if key != name})
+    path = write_store_files(folder / "n1", {key: content for key, content in node.items() if key != name})
     with pytest.raises(StartupError, match=name) as caught:
-        begin(path)
+        load_identity(path)
     assert "restore" in str(caught.value) or "copy it from another node" in str(caught.value)
 
 
@@ -138,7 +138,7 @@ def test_a_waiting_node_keeps_its_identity_or_reports_the_damaged_file(folder: P
     directory.save_candidate(Candidate("ca" * 16, "n4"))
     whole = directory.candidate_path.read_bytes()
     started = []
-    for what, content in damaged(whole, TRIED_MAX):
+    for what, content in damaged_variants(whole, TRIED_MAX):
         directory.candidate_path.write_bytes(content)
         try:
             assert prepare(configuration, directory).candidacy.id == "ca" * 16, what
@@ -154,15 +154,15 @@ def test_a_waiting_node_keeps_its_identity_or_reports_the_damaged_file(folder: P
 @pytest.mark.extended
 @pytest.mark.integration
 def test_a_node_that_has_left_cannot_rejoin_even_if_its_marker_is_damaged(node: dict[str, bytes], folder: Path) -> None:
-    path = lay_out(folder / "n1", node)
+    path = write_store_files(folder / "n1", node)
     directory = DataDirectory.open(path)
     directory.retire(Retirement("n1", "has left cluster x", "2025-01-01T00:00:00Z"))
     directory.close()
     note = path / "retired.json"
-    for what, content in damaged(note.read_bytes(), TRIED_MAX):
+    for what, content in damaged_variants(note.read_bytes(), TRIED_MAX):
         note.write_bytes(content)
         with pytest.raises(StartupError) as caught:
-            begin(path)
+            load_identity(path)
         assert "has left" in str(caught.value), what
 
 
@@ -187,11 +187,11 @@ def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
 def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path) -> None:
     log = next(name for name in node if name.endswith(".log"))
     store = {name.removeprefix("store/"): content for name, content in node.items() if name.startswith("store/")}
-    whole, suspected = contents(lay_out(folder / "store", store))
+    whole, suspected = contents(write_store_files(folder / "store", store))
     assert not suspected and sum(key[0] == Space.DATA for key in whole) == len(WRITTEN)
     missing = tried = 0
-    for what, content in damaged(node[log], TRIED_MAX):
-        found, suspected = contents(lay_out(folder / "store", {**store, log.removeprefix("store/"): content}))
+    for what, content in damaged_variants(node[log], TRIED_MAX):
+        found, suspected = contents(write_store_files(folder / "store", {**store, log.removeprefix("store/"): content}))
         assert found == whole or suspected, f"{what}: writes are missing, and nobody is told"
         missing += found != whole
         tried += 1
@@ -199,7 +199,7 @@ def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path)
     assert missing > tried // 2, "it was the log that had the writes"
 
 
-def started(path: Path) -> tuple[str, dict[str, bytes]]:
+def start_and_read(path: Path) -> tuple[str, dict[str, bytes]]:
     """Start a node in `path`, put a key, and stop it: (its log, what it answers for each key that was written once)."""
     path.with_suffix(".log").unlink(missing_ok=True)
     process = NodeProcess([*QUORATE, "start", "--data", str(path)], path.with_suffix(".log"))
@@ -221,15 +221,15 @@ def started(path: Path) -> tuple[str, dict[str, bytes]]:
 @pytest.mark.extended
 @pytest.mark.integration
 def test_a_real_node_with_a_damaged_marker_starts_and_says_so(node: dict[str, bytes], tmp_path: Path) -> None:
-    path = lay_out(tmp_path / "n1", node)
+    path = write_store_files(tmp_path / "n1", node)
     (file,) = path.rglob("engine.state")
     content = file.read_bytes()
     middle = len(content) // 2
     file.write_bytes(content[:middle] + b"\xff" + content[middle + 1 :])
-    log, answers = started(path)
+    log, answers = start_and_read(path)
     assert "may have lost unsynced writes" in log
     assert all(value in WRITTEN[name] for name, value in answers.items())
-    log, again = started(path)
+    log, again = start_and_read(path)
     assert again == answers and "warning" not in log, "and once only"
 
 
@@ -237,7 +237,7 @@ def test_a_real_node_with_a_damaged_marker_starts_and_says_so(node: dict[str, by
 @pytest.mark.integration
 def test_a_real_node_refuses_to_start_with_a_one_line_error(node: dict[str, bytes], tmp_path: Path) -> None:
     flipped = bytes([node["identity.json"][0] ^ 1]) + node["identity.json"][1:]
-    done = run_cli("start", "--data", str(lay_out(tmp_path / "n1", {**node, "identity.json": flipped})))
+    done = run_cli("start", "--data", str(write_store_files(tmp_path / "n1", {**node, "identity.json": flipped})))
     message = done.stderr.decode()
     assert done.returncode == 1 and str(tmp_path / "n1") in message and "damaged" in message
     assert len(message.splitlines()) == 1 and "restore" in message
@@ -248,7 +248,7 @@ def test_a_real_node_refuses_to_start_with_a_one_line_error(node: dict[str, byte
 def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tmp_path: Path) -> None:
     manifest = next(name for name in node if "MANIFEST" in name)
     flipped = bytes([node[manifest][0] ^ 1]) + node[manifest][1:]
-    log, answers = started(lay_out(tmp_path / "n1", {**node, manifest: flipped}))
+    log, answers = start_and_read(write_store_files(tmp_path / "n1", {**node, manifest: flipped}))
     assert "rebuilt" in log and answers.keys() == WRITTEN.keys()
 
 
@@ -256,8 +256,8 @@ def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tm
 @pytest.mark.integration
 def test_damaged_metadata_in_a_table_file_is_refused_with_advice(node: dict[str, bytes], tmp_path: Path) -> None:
     """After a clean stop, all data is in table files, whose blocks are read on demand."""
-    path = lay_out(tmp_path / "n1", node)
-    started(path)
+    path = write_store_files(tmp_path / "n1", node)
+    start_and_read(path)
     for table in _tables_of_documents(path / "store"):
         content = bytearray(table.read_bytes())
         content[10] ^= 1
@@ -299,14 +299,14 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     return files_of(path)
 
 
-def only(store: dict[str, bytes], part: str) -> str:
+def newest_file_with(store: dict[str, bytes], part: str) -> str:
     """The newest file with `part` in its name."""
     return max(name for name in store if part in name)
 
 
 @pytest.mark.extended
 def test_an_undamaged_store_is_complete_and_reports_no_damage(store: dict[str, bytes], folder: Path) -> None:
-    outcome, report, _ = judge(lay_out(folder / "n1", store))
+    outcome, report, _ = open_and_read(write_store_files(folder / "n1", store))
     assert (outcome, report) == ("whole", OpenReport(fresh=False, clean=False, may_have_lost_writes=False))
     assert len([name for name in store if name.endswith(".sst")]) == 6
 
@@ -331,8 +331,8 @@ def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path,
     assert names
     outcomes: dict[str, int] = {}
     for name in names:
-        for what, content in damaged(store[name], STORE_TRIED_MAX):
-            outcome = check(lay_out(folder / "n1", {**store, name: content}), f"{name}, {what}")
+        for what, content in damaged_variants(store[name], STORE_TRIED_MAX):
+            outcome = check(write_store_files(folder / "n1", {**store, name: content}), f"{name}, {what}")
             outcomes[outcome] = outcomes.get(outcome, 0) + 1
     print(part, {name: len(store[name]) for name in names}, outcomes)  # To see this, run pytest -s.
     harmless = part in {"engine.state", "engine.high-water-mark", "OPTIONS", "IDENTITY", "rocksdict"}
@@ -342,8 +342,8 @@ def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path,
 @pytest.mark.extended
 @pytest.mark.parametrize("part", [".log", "MANIFEST", "CURRENT", ".sst", "engine.state", "engine.high-water-mark"])
 def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part: str) -> None:
-    name = only(store, part)
-    outcome = check(lay_out(folder / "n1", {key: value for key, value in store.items() if key != name}), name)
+    name = newest_file_with(store, part)
+    outcome = check(write_store_files(folder / "n1", {key: value for key, value in store.items() if key != name}), name)
     assert outcome == {".log": "missing", "engine.state": "whole", "engine.high-water-mark": "whole"}.get(
         part, "refused"
     )
@@ -354,18 +354,18 @@ def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part:
 def test_a_store_without_its_marker_files_is_treated_as_suspect(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
-    name = only(store, part)
-    for what, content in damaged(store[name], STORE_TRIED_MAX):
-        _, report, _ = judge(lay_out(folder / "n1", {**store, name: content}))
+    name = newest_file_with(store, part)
+    for what, content in damaged_variants(store[name], STORE_TRIED_MAX):
+        _, report, _ = open_and_read(write_store_files(folder / "n1", {**store, name: content}))
         assert report is not None and report.may_have_lost_writes, what
 
 
 @pytest.mark.extended
 def test_a_log_without_a_manifest_is_not_mistaken_for_a_new_store(store: dict[str, bytes], folder: Path) -> None:
     """Until the first table file is written, all of a store's data is in its log."""
-    log, current = only(store, ".log"), only(store, "CURRENT")
+    log, current = newest_file_with(store, ".log"), newest_file_with(store, "CURRENT")
     bare = {name: content for name, content in store.items() if ".sst" not in name and name != current}
-    outcome, _, message = judge(lay_out(folder / "n1", bare))
+    outcome, _, message = open_and_read(write_store_files(folder / "n1", bare))
     assert outcome == "refused" and "CURRENT" in message
     assert (folder / "n1" / log).read_bytes() == store[log], "nothing was erased"
 
@@ -387,7 +387,7 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
 ) -> None:
     """RocksDB's reader loops forever on some record types, so it runs in a separate process with a time limit. A length
     that has become larger makes what follows look like an unfinished last record."""
-    name = only(store, part)
+    name = newest_file_with(store, part)
     others = {key: content for key, content in store.items() if "OPTIONS" not in key}
     paths = []
     for offset in records(store[name]):
@@ -396,7 +396,7 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
         spoiled += [(at, store[name][at] ^ 1 << bit) for at in (length, length + 1, kind) for bit in range(8)]
         for at, value in spoiled:
             content = store[name][:at] + bytes([value]) + store[name][at + 1 :]
-            paths.append(str(lay_out(folder / f"{at}-{value}", {**others, name: content})))
+            paths.append(str(write_store_files(folder / f"{at}-{value}", {**others, name: content})))
     ended = subprocess.run(
         [sys.executable, "-c", CHECKER, *paths], capture_output=True, text=True, timeout=120, check=False
     )
@@ -407,17 +407,17 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
 def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, bytes], folder: Path) -> None:
     """A process that dies during a write has not acknowledged it, so the high-water mark is that of the previous
     write."""
-    log = only(store, ".log")
+    log = newest_file_with(store, ".log")
     *_, last = records(store[log])
     for end in offsets(len(store[log]) - last, STORE_TRIED_MAX):
         cut = {**store, log: store[log][: last + end], "engine.high-water-mark": b""}
-        engine = RocksDbEngine(lay_out(folder / "n1", cut), lambda callback: None)
+        engine = RocksDbEngine(write_store_files(folder / "n1", cut), lambda callback: None)
         engine._flush_log()  # The sync clears the suspicion of lost writes.
         reach, marker = high_water_mark_file(folder / "n1").read_bytes(), (folder / "n1" / "engine.state").read_bytes()
         engine._syncer.stop()
         engine._release()
-        outcome, report, _ = judge(
-            lay_out(folder / "n1", {**cut, "engine.high-water-mark": reach, "engine.state": marker})
+        outcome, report, _ = open_and_read(
+            write_store_files(folder / "n1", {**cut, "engine.high-water-mark": reach, "engine.state": marker})
         )
         assert outcome == "missing"
         assert report == OpenReport(fresh=False, clean=False, may_have_lost_writes=False), end
@@ -456,8 +456,8 @@ def test_tables_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
     store: dict[str, bytes], folder: Path
 ) -> None:
     """A process that dies while it writes or merges tables leaves some that its manifest does not mention."""
-    finished = {**store, "rocksdb/000099.sst": store[only(store, ".sst")]}
-    outcome, report, _ = judge(lay_out(folder / "n1", finished))
+    finished = {**store, "rocksdb/000099.sst": store[newest_file_with(store, ".sst")]}
+    outcome, report, _ = open_and_read(write_store_files(folder / "n1", finished))
     assert outcome == "whole" and report is not None and not report.may_have_lost_writes
 
 
@@ -465,7 +465,7 @@ def test_tables_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(sizes=st.lists(st.integers(0, 3 * BLOCK_BYTES) | st.integers(BLOCK_BYTES - 120, BLOCK_BYTES), max_size=12))
 def test_an_intact_log_of_many_blocks_is_left_unchanged(folder: Path, sizes: list[int]) -> None:
-    path = lay_out(folder / "n1", {})
+    path = write_store_files(folder / "n1", {})
     engine = RocksDbEngine(path, lambda callback: None)
     for size in sizes:
         engine.write([(Space.DATA, b"k", b"\x05" * size)])

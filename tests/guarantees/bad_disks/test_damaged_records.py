@@ -26,7 +26,7 @@ VALUE = b"the only right value"
 MASKS = (0x01, 0x80, 0xFF)
 
 
-def spoiled(stored: bytes) -> Iterator[bytes]:
+def damaged_variants(stored: bytes) -> Iterator[bytes]:
     """Yield `stored` with each byte changed in a few ways, and truncated at every offset."""
     for index in range(len(stored)):
         for mask in MASKS:
@@ -46,7 +46,7 @@ def test_a_damaged_record_is_never_returned() -> None:
     place = place_of(cluster, 1, Space.DATA)
     whole = data[place]
     tried = 0
-    for damaged in spoiled(whole):
+    for damaged in damaged_variants(whole):
         data[place] = damaged
         node.storage.cache.clear()
         tried += 1
@@ -85,7 +85,7 @@ def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
     place = place_of(cluster, 1, Space.HINTS)
     whole = data[place]
     hints = cluster.nodes[1].storage.hints
-    for damaged in spoiled(whole):
+    for damaged in damaged_variants(whole):
         data[place] = damaged
         assert hints.held([3], place[1][2:]) == (None, 0)
     data[place] = whole
@@ -135,7 +135,7 @@ def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot
 def _sample(stored: bytes) -> Iterator[bytes]:
     """Yield every damaged form of a short document, or a sample for a long one, such as a tree's leaves."""
     if len(stored) <= 300:
-        yield from spoiled(stored)
+        yield from damaged_variants(stored)
         return
     for index in range(0, len(stored), len(stored) // 20):
         yield stored[:index] + bytes([stored[index] ^ 0x40]) + stored[index + 1 :]

@@ -130,7 +130,7 @@ class BootstrapEngine(DictEngine):
         super().write(batch)
 
 
-def with_room(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
+def limit_disk_writes(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
     """Put the node's data on a disk that accepts only this many more writes."""
     engine = BootstrapEngine(cluster.ports[number])
     engine._data = cluster.engines[number].data
@@ -144,7 +144,7 @@ def with_room(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
 def test_a_node_whose_disk_fills_up_at_its_first_start_never_forgets_its_cluster(room: int) -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.wipe(1)
-    engine = with_room(cluster, 1, room)
+    engine = limit_disk_writes(cluster, 1, room)
     try:
         cluster.join(1)
     except StorageError as error:
@@ -168,7 +168,7 @@ def test_a_property_change_that_does_not_fit_on_disk_is_not_confirmed() -> None:
     ring = cluster.nodes[1].ring()
     before = cluster.engines[1].data[Space.META, LEDGER_KEY]
     cluster.kill(1)
-    engine = with_room(cluster, 1, 1 << 30)
+    engine = limit_disk_writes(cluster, 1, 1 << 30)
     cluster.join(1)
     cluster.world.run(3_000)
     engine.room = 0

@@ -212,13 +212,13 @@ def test_nesting_of_any_depth_is_refused_cleanly(name: str, opening: str) -> Non
     parser = PARSERS[name]
     body = parser.plain(parser.valid)
     deep = OPENINGS[opening] * NESTED
-    for data in (deep, body[:1] + deep, body + deep, _with_a_field_more(body) + deep):
+    for data in (deep, body[:1] + deep, body + deep, _with_unknown_field(body) + deep):
         parse(name, data)
         parse(name, parser.seal(data))
         parse(name, parser.seal(data[: limits.CONTEXT_TOKEN_BYTES_MAX // 2]))
 
 
-def _with_a_field_more(body: bytes) -> bytes:
+def _with_unknown_field(body: bytes) -> bytes:
     """`body`, if it is one of the arrays that our documents are, announces a field that is not known here."""
     at = 1 if body[:1] == b"\x01" else 0  # The version of a context.
     return body[:at] + bytes([body[at] + 1]) + body[at + 1 :] if 0x90 <= body[at] < 0x9F else body
@@ -281,7 +281,7 @@ def test_a_ring_in_a_cluster_file_that_cannot_be_read_is_refused(rest: bytes) ->
     ring = msgspec.msgpack.encode(RING)
     assert msgspec.structs.replace(cluster, decided=ring.hex()).founding() == RING
     with pytest.raises(StartupError, match="the cluster file's ring cannot be used"):
-        msgspec.structs.replace(cluster, decided=(_with_a_field_more(ring) + rest).hex()).founding()
+        msgspec.structs.replace(cluster, decided=(_with_unknown_field(ring) + rest).hex()).founding()
 
 
 # --- Connections that have not authenticated get little memory and little time.
@@ -342,7 +342,7 @@ def test_unauthenticated_peers_get_a_16_kib_buffer_and_a_time_limit() -> None:
 
 
 @contextlib.contextmanager
-def strangers(address: str, count: int, says: bytes) -> Iterator[list[socket.socket]]:
+def unauthenticated_connections(address: str, count: int, says: bytes) -> Iterator[list[socket.socket]]:
     """Open this many connections, send these bytes on each, and close them at the end."""
     host, port = address.rsplit(":", 1)
     with contextlib.ExitStack() as stack:
@@ -371,7 +371,7 @@ def test_a_real_node_allocates_nothing_for_lengths_that_unauthenticated_clients_
     with contextlib.ExitStack() as stack:
         for address, sayings in announced.items():
             for says in sayings:
-                stack.enter_context(strangers(address, 100, says))
+                stack.enter_context(unauthenticated_connections(address, 100, says))
         done = cluster.cli("put", "b", "k", "v", "--password", "open sesame")
         assert done.returncode == 0, done.stderr.decode()
         taken_bytes = node.memory_bytes() - before_bytes
@@ -385,8 +385,8 @@ def test_a_real_node_closes_connections_that_send_no_valid_request_in_time(make_
     cluster = make_cluster(nodes=1, password="open sesame")
     member = cluster.members[0]
     with (
-        strangers(member.client_address, 3, b"*2\r\n$4\r\nAU") as clients,
-        strangers(member.peer_address, 3, b"\x00\x00") as peers,
+        unauthenticated_connections(member.client_address, 3, b"*2\r\n$4\r\nAU") as clients,
+        unauthenticated_connections(member.peer_address, 3, b"\x00\x00") as peers,
     ):
         for each in (*clients, *peers):
             with contextlib.suppress(ConnectionError):
@@ -435,7 +435,7 @@ def test_a_stored_hint_without_a_key_does_not_block_other_hints(key: bytes) -> N
 # --- A peer cannot use up the epochs of a node.
 
 
-def greeted(epoch: int) -> SmallCluster:
+def cluster_with_claimed_epoch(epoch: int) -> SmallCluster:
     """A cluster in which node 2 has said that it had met node 1 in the incarnation `epoch`. No other peer is connected,
     so node 1 takes itself for the copy."""
     cluster = SmallCluster(size=2)
@@ -447,7 +447,7 @@ def greeted(epoch: int) -> SmallCluster:
 
 @pytest.mark.parametrize("epoch", [EPOCH_MASK, EPOCH_GIVEN_MAX + 1, EPOCH_GIVEN_MAX])
 def test_a_node_that_receives_the_highest_epoch_still_writes_and_restarts(epoch: int) -> None:
-    cluster = greeted(epoch)
+    cluster = cluster_with_claimed_epoch(epoch)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for _ in range(3):
         cluster.kill(1)

@@ -16,7 +16,7 @@ from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.limits import KIB, MIB
 from tests import crowds
 from tests.conftest import Cluster as RealCluster
-from tests.crowds import FILES_MAX, crowd
+from tests.crowds import FILES_MAX, open_many_connections
 from tests.settled import eventually
 from tests.unit import http_session
 from tests.unit.fake_store import FakeClock
@@ -256,7 +256,7 @@ def test_a_node_survives_ten_times_more_connections_than_its_open_file_limit(clu
     assert client.set("files:before", crowds.VALUE)
     with contextlib.ExitStack() as stack:
         for group in range(10):
-            crowd(cluster.address(1), FILES_MAX, stack)
+            open_many_connections(cluster.address(1), FILES_MAX, stack)
             for index in range(20):
                 assert client.set(f"files:{group}-{index}", crowds.VALUE), "who was there before goes on being served"
         assert client.get("files:before") == crowds.VALUE

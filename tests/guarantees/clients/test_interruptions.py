@@ -24,7 +24,7 @@ class Interrupted(BaseException):
     """The exception that the signal handler raises. No code may catch it by accident."""
 
 
-def interrupted(
+def interrupt_at_instruction(
     call: Callable[[], Any], instruction: int, concerns: Callable[[CodeType], bool], error: type[BaseException]
 ) -> bool:
     """Run `call`, and raise `error` at the instruction with that number. Returns False if the call ends earlier.
@@ -57,7 +57,7 @@ def interrupted(
     return left < 0
 
 
-def in_the_client(code: CodeType) -> bool:
+def is_client_code(code: CodeType) -> bool:
     if code.co_name == "_remove":
         return False  # A finalizer, in which Python swallows all exceptions.
     if code.co_qualname == "Thread.start":
@@ -76,7 +76,7 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
         nodes = db._calls._session.router.nodes.values()
         for call in (lambda: bucket.get("a"), lambda: bucket.put("c", "c"), lambda: next(bucket.keys())):
             instruction = 0
-            while interrupted(call, instruction, in_the_client, Interrupted):
+            while interrupt_at_instruction(call, instruction, is_client_code, Interrupted):
                 assert bucket.get("b").value == "b"
                 assert bucket.get("a").value == "a"
                 instruction += 1
@@ -95,7 +95,9 @@ def test_connecting_may_be_interrupted_anywhere() -> None:
     of_other_tests = set(threading.enumerate())
     with FakeCluster(1) as cluster:
         instruction = 0
-        while interrupted(lambda: quorate.connect(cluster.seeds).close(), instruction, in_the_client, Interrupted):
+        while interrupt_at_instruction(
+            lambda: quorate.connect(cluster.seeds).close(), instruction, is_client_code, Interrupted
+        ):
             instruction += 7
         assert instruction > 100
         gc.collect()
@@ -185,7 +187,7 @@ def test_a_loop_over_results_may_be_interrupted_anywhere(
         db = loop.run_until_complete(connect())
         bucket = db.bucket("b")
         instruction = 0
-        while interrupted(lambda: loop.run_until_complete(call()), instruction, concerns, error):
+        while interrupt_at_instruction(lambda: loop.run_until_complete(call()), instruction, concerns, error):
             # If the call had just ended, asyncio still has its order to stop, and would apply it to the next run.
             loop.call_soon(loop.stop)
             loop.run_forever()

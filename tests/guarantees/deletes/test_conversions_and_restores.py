@@ -31,10 +31,10 @@ from quorate.values.pages.page_set import children_in
 from quorate.values.registers.registers import CLOCK_ENTRIES_MAX
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import isolate
-from tests.guarantees.support.commands import adding, convert, shown, to_single_values
+from tests.guarantees.support.commands import add_members_command, agreed_reply, convert, to_single_values
 from tests.planted_bugs import caught
 from tests.unit.compat.old_cluster import migrate, undecided_at
-from tests.unit.conversion_cluster import ConversionCluster, add, started
+from tests.unit.conversion_cluster import ConversionCluster, add, converted_cluster
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.unit.small_cluster import messages_to, no_messages
@@ -71,7 +71,7 @@ def test_a_value_written_after_the_expiry_survives(conflicts: str) -> None:
     assert b"b" in before and cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @")) == before
 
 
-def apart_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int]:
+def isolate_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int]:
     """Isolate the three replicas from each other, and write a string to the first. Returns the replicas."""
     replicas = cluster.preference_list(b"{k}")[0]
     isolate(cluster, *replicas[:2])
@@ -84,7 +84,7 @@ def with_later_string(early: str, late: str = "", cluster: RedisCluster | None =
     """Three replicas are isolated from each other. One has a string that expires, and one a later string. The third
     gets the commands `early` before that expiry, and `late` at the end."""
     cluster = cluster or tagged_cluster()
-    _, other, third = apart_with_expiring_string(cluster, 2_000)
+    _, other, third = isolate_with_expiring_string(cluster, 2_000)
     assert not isinstance(cluster.call(third, on_numbered_key(0, f"{early}; wait 2500")), Exception)
     cluster.put(other, b"{k}0", b"1000", w=1)
     if late:
@@ -120,8 +120,10 @@ COLLECTIONS = pytest.mark.parametrize(
 def partly_expired(
     command: str, expired: int, live: int, cluster: RedisCluster | None = None
 ) -> tuple[RedisCluster, Any]:
-    cluster = with_later_string(adding(command, "old", expired), adding(command, "new", live), cluster)
-    before = shown(cluster, READS[command])
+    cluster = with_later_string(
+        add_members_command(command, "old", expired), add_members_command(command, "new", live), cluster
+    )
+    before = agreed_reply(cluster, READS[command])
     assert sorted(before) == sorted([b"new%d" % number for number in range(live)])
     assert is_paged(decode_record(backup_of(cluster)[-1][2])) == (expired + live > 128)
     return cluster, before
@@ -131,9 +133,9 @@ def partly_expired(
 @to_single_values
 def test_a_later_string_does_not_revive_expired_elements(conflicts: str) -> None:
     cluster = with_later_string("INCRBY @ 5")
-    assert shown(cluster, "GET @") == b"1000"
+    assert agreed_reply(cluster, "GET @") == b"1000"
     convert(cluster, conflicts)
-    assert shown(cluster, "GET @") == b"1000"
+    assert agreed_reply(cluster, "GET @") == b"1000"
 
 
 @pytest.mark.slow
@@ -144,10 +146,10 @@ def test_a_converted_collection_keeps_exactly_its_live_members(
 ) -> None:
     cluster, before = partly_expired(command, expired, live)
     convert(cluster, conflicts)
-    assert shown(cluster, READS[command]) == before
-    assert cluster.call(cluster.first, on_numbered_key(0, adding(command, "old", 1))) == 1
+    assert agreed_reply(cluster, READS[command]) == before
+    assert cluster.call(cluster.first, on_numbered_key(0, add_members_command(command, "old", 1))) == 1
     cluster.world.run(3 * PAGES_KEPT_MS)
-    assert sorted(shown(cluster, READS[command])) == sorted([*before, b"old0"])
+    assert sorted(agreed_reply(cluster, READS[command])) == sorted([*before, b"old0"])
 
 
 def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
@@ -157,7 +159,9 @@ def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
 
 @pytest.mark.extended
 @to_single_values
-@pytest.mark.parametrize("addition", ["INCRBY @ 5", adding("SADD", "old", 200)], ids=["counter", "large set"])
+@pytest.mark.parametrize(
+    "addition", ["INCRBY @ 5", add_members_command("SADD", "old", 200)], ids=["counter", "large set"]
+)
 def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_elements(
     conflicts: str, addition: str
 ) -> None:
@@ -169,7 +173,7 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
     cluster.call(cluster.first, on_numbered_key(0, addition))
     cluster.heal()
     cluster.world.run(5_000)
-    assert shown(cluster, "EXISTS @") == 0
+    assert agreed_reply(cluster, "EXISTS @") == 0
     stall_conversion_scan(cluster, cluster.fallback)
     cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}")
     view = cluster.nodes[cluster.first].view
@@ -178,7 +182,7 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
     cluster.drops = no_messages
     cluster.run_until(lambda: view.bucket(b"b").properties.conflicts == conflicts, "the change ends")
     cluster.world.run(1_000)
-    assert shown(cluster, "EXISTS @") == 0
+    assert agreed_reply(cluster, "EXISTS @") == 0
     assert refusal.kind == "overloaded"
 
 
@@ -189,11 +193,13 @@ def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
     stall_conversion_scan(cluster, cluster.second)
     cluster.call(cluster.first, "KV.BUCKET b conflicts=lww")
     cluster.world.run(PAGES_STAGED_MS + PAGES_KEPT_MS)
-    cluster.call(cluster.first, on_numbered_key(0, f"{adding('SADD', 'more', 3_000)}; wait {4 * PAGES_KEPT_MS}"))
+    cluster.call(
+        cluster.first, on_numbered_key(0, f"{add_members_command('SADD', 'more', 3_000)}; wait {4 * PAGES_KEPT_MS}")
+    )
     cluster.drops = no_messages
     view = cluster.nodes[cluster.first].view
     cluster.run_until(lambda: view.bucket(b"b").last_write_wins, "the change ends")
-    assert shown(cluster, "SCARD @") == len(before) + 3_000
+    assert agreed_reply(cluster, "SCARD @") == len(before) + 3_000
 
 
 @pytest.mark.extended
@@ -204,7 +210,7 @@ def test_a_restore_leaves_out_expired_increments(conflicts: str, source: Source 
     target.world.run(15_000)
     for _ in range(2):
         restore(target, target.first, backup, source)
-        assert shown(target, "GET @") == b"1000"
+        assert agreed_reply(target, "GET @") == b"1000"
 
 
 @pytest.mark.slow
@@ -219,7 +225,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
     for node, source in ((target.fallback, None), (target.first, Source.WRITABLE)):
         restore(target, node, backup_of(cluster), source)
         target.world.run(3 * PAGES_KEPT_MS)
-        assert shown(target, READS[command]) == before
+        assert agreed_reply(target, READS[command]) == before
 
 
 @to_single_values
@@ -231,9 +237,9 @@ def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conf
     persisted = replace(record, siblings=[with_own_expiry(one, 0, 0) for one in record.siblings])
     restore(cluster, cluster.first, [*backup[:-1], (b"b", b"{k}0", encode_record(persisted))], Source.WRITABLE)
     convert(cluster, conflicts)
-    assert shown(cluster, "SCARD @") == expired + 2
+    assert agreed_reply(cluster, "SCARD @") == expired + 2
     restore(cluster, cluster.first, backup, Source.WRITABLE)
-    assert shown(cluster, "SCARD @") == expired + 2
+    assert agreed_reply(cluster, "SCARD @") == expired + 2
 
 
 @pytest.mark.extended
@@ -245,14 +251,14 @@ def test_a_merging_restore_skips_expired_increments_of_another_cluster() -> None
     target.world.run(15_000)
     restore(target, target.first, [(b"b", b"{k}0", encode_record(other))])
     MembershipCluster.call(target, lambda reply: target.nodes[target.first].restore(backup, reply, Source.WRITABLE))
-    assert shown(target, "GET @") == b"1005"
+    assert agreed_reply(target, "GET @") == b"1005"
 
 
 def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisCluster]:
     """In the backup, the old members have expired with a string. In the cluster, they will within 12 s."""
     source, target = tagged_cluster(), tagged_cluster("conflicts=lww")
-    one, other, third = apart_with_expiring_string(source, 12_000)
-    source.call(third, on_numbered_key(0, adding("SADD", "old", members)))
+    one, other, third = isolate_with_expiring_string(source, 12_000)
+    source.call(third, on_numbered_key(0, add_members_command("SADD", "old", members)))
     target.world.run(3_000)
     for source.first in (one, third):
         MembershipCluster.call(target, partial(target.nodes[target.first].restore, backup_of(source)))
@@ -261,7 +267,7 @@ def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisC
     source.call(third, on_numbered_key(0, "wait 10; SADD @ new"))
     source.heal()
     source.world.run(5_000)
-    assert shown(source, "SMEMBERS @") == [b"new"]
+    assert agreed_reply(source, "SMEMBERS @") == [b"new"]
     return backup_of(source), target
 
 
@@ -270,9 +276,9 @@ def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisC
 def test_a_merging_restore_revives_no_members_that_have_also_expired_in_the_cluster(members: int) -> None:
     backup, target = backup_and_earlier_state(members)
     target.world.run(20_000)
-    assert shown(target, "EXISTS @") == 0
+    assert agreed_reply(target, "EXISTS @") == 0
     restore(target, target.first, backup, Source.WRITABLE)
-    assert shown(target, "SMEMBERS @") == [b"new"]
+    assert agreed_reply(target, "SMEMBERS @") == [b"new"]
 
 
 @pytest.mark.extended
@@ -289,7 +295,7 @@ def test_a_merging_restore_waits_for_a_replica_that_may_have_a_longer_ttl(member
     target.heal()
     target.world.run(5_000)
     restore(target, target.first, backup, Source.WRITABLE)
-    assert shown(target, "SCARD @") == members + 1
+    assert agreed_reply(target, "SCARD @") == members + 1
 
 
 # --- Increments and members that have outlived their own TTL with a concurrent string stay alive.
@@ -301,7 +307,7 @@ HISTORIES = pytest.mark.parametrize(
         ("INCRBY @ 5; EXPIRE @ 1", "", "GET @", b"1005"),
         ("SADD @ a; EXPIRE @ 1", "SADD @ b", "SCARD @", 2),
         ("HSET @ a 1; EXPIRE @ 1; wait 1200; HSET @ b 1; EXPIRE @ 1", "HSET @ c 1", "HLEN @", 3),
-        (f"{adding('SADD', 'old', 200)}; EXPIRE @ 1", "SADD @ b", "SCARD @", 201),
+        (f"{add_members_command('SADD', 'old', 200)}; EXPIRE @ 1", "SADD @ b", "SCARD @", 201),
     ],
     ids=["counter", "set", "three generations", "large set"],
 )
@@ -327,9 +333,9 @@ def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms:
 @HISTORIES
 def test_a_conversion_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
     cluster = three_sides(early, late)
-    assert shown(cluster, read) == expected
+    assert agreed_reply(cluster, read) == expected
     convert(cluster, conflicts)
-    assert (shown(cluster, read), shown(cluster, "TTL @")) == (expected, -1)
+    assert (agreed_reply(cluster, read), agreed_reply(cluster, "TTL @")) == (expected, -1)
     assert cluster.call(cluster.second, on_numbered_key(0, "EXPIRE @ 1; wait 1100; EXISTS @")) == 0
 
 
@@ -341,7 +347,7 @@ def test_a_restore_keeps_live_elements(conflicts: str, early: str, late: str, re
     target.world.run(15_000)
     for source in (None, Source.WRITABLE):
         restore(target, target.first, backup, source)
-        assert shown(target, read) == expected
+        assert agreed_reply(target, read) == expected
 
 
 @to_single_values
@@ -351,14 +357,14 @@ def test_a_converted_or_restored_key_keeps_its_ttl(
     conflicts: str, early: str, first_ttl_ms: int, later_ttl_ms: int
 ) -> None:
     cluster = three_sides(early, "", first_ttl_ms, later_ttl_ms)
-    before = shown(cluster, "PEXPIRETIME @")
+    before = agreed_reply(cluster, "PEXPIRETIME @")
     convert(cluster, conflicts)
-    assert (shown(cluster, "GET @"), shown(cluster, "PEXPIRETIME @")) == (b"1005", before)
+    assert (agreed_reply(cluster, "GET @"), agreed_reply(cluster, "PEXPIRETIME @")) == (b"1005", before)
     assert cluster.call(cluster.second, on_numbered_key(0, "INCR @")) == 1006
-    assert shown(cluster, "PEXPIRETIME @") == before
+    assert agreed_reply(cluster, "PEXPIRETIME @") == before
 
 
-def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> RedisCluster:
+def after_isolated_writes(properties: list[str], steps: list[tuple[int, str]]) -> RedisCluster:
     """Each step gives commands to one of three replicas, which cannot reach each other."""
     cluster = tagged_cluster(*properties, "w=1", "r=1")
     replicas = cluster.preference_list(b"{k}")[0]
@@ -376,16 +382,16 @@ def after_writes_apart(properties: list[str], steps: list[tuple[int, str]]) -> R
 @to_single_values
 def test_an_overridden_ttl_does_not_return(conflicts: str) -> None:
     steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
-    cluster = after_writes_apart(["ttl=200"], steps)
-    before = shown(cluster, "PEXPIRETIME @")
+    cluster = after_isolated_writes(["ttl=200"], steps)
+    before = agreed_reply(cluster, "PEXPIRETIME @")
     convert(cluster, conflicts)
-    assert (shown(cluster, "GET @"), shown(cluster, "PEXPIRETIME @")) == (b"101", before)
+    assert (agreed_reply(cluster, "GET @"), agreed_reply(cluster, "PEXPIRETIME @")) == (b"101", before)
 
 
 @pytest.mark.extended
 @to_single_values
 def test_a_persisted_key_ignores_a_later_ttl_of_the_bucket(conflicts: str) -> None:
-    cluster = after_writes_apart([], [(2, "SET @ 1 EX 100; PERSIST @"), (1, "INCR @"), (0, "SET @ 100")])
+    cluster = after_isolated_writes([], [(2, "SET @ 1 EX 100; PERSIST @"), (1, "INCR @"), (0, "SET @ 100")])
     convert(cluster, conflicts)
     assert cluster.call(cluster.first, on_numbered_key(0, "KV.BUCKET b ttl=50; wait 1000; INCR @; TTL @")) == -1
 
@@ -414,7 +420,7 @@ def agreed_values(cluster: ConversionCluster) -> list[bytes]:
 
 def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
     """The counter was 1000. The backup has an increment on one replica, and the others have decided `later`."""
-    cluster = started(3, "none")
+    cluster = converted_cluster(3, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     with undecided_at(cluster, first):
@@ -461,14 +467,14 @@ def test_a_later_backup_of_another_cluster_replaces_an_earlier_one(conflicts: st
     old, backup = with_lost_proposal(PutRequest(b"b", b"k", changes=add(20)))
     decided = backed_up(old)
     old.put(1, b"k", changes=add(300))
-    new = started(3, conflicts)
+    new = converted_cluster(3, conflicts)
     for body, value in ((decided, b"1020"), (backup, b"1020"), (backed_up(old), b"1320"), (decided, b"1320")):
         assert isinstance(merge(new, body, Source.REGISTERS), Admin)
         assert agreed_values(new) == [value]
 
 
 def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vector() -> None:
-    cluster = started(3, "lww")
+    cluster = converted_cluster(3, "lww")
     actors = [make_actor(1, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX + 2)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     merge(cluster, backup, Source.WRITABLE)
@@ -481,7 +487,7 @@ def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vect
 
 
 def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() -> None:
-    cluster = started(3, "siblings")
+    cluster = converted_cluster(3, "siblings")
     actors = [make_actor(1 + epoch % 3, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     cluster.put(1, b"k", changes=add(10))
@@ -493,7 +499,7 @@ def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() 
 @pytest.mark.parametrize("operation", [0, 7])
 def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: str, operation: int) -> None:
     """The backup's copy has expired, so the restore would keep the other sibling, which the conversion dropped."""
-    cluster = started()
+    cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context
     cluster.put(1, b"k", b"earlier", seen, operation=operation)
     cluster.put(1, b"k", b"later", seen, ttl_ms=5_000)
@@ -507,7 +513,7 @@ def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: 
 
 
 def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() -> None:
-    cluster = started(3, "lww")
+    cluster = converted_cluster(3, "lww")
     assert isinstance(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})), Admin)
     cluster.until_steady()
     cluster.kill(3)
@@ -517,7 +523,7 @@ def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() 
 
 
 def test_the_restore_command_names_the_source_of_each_bucket() -> None:
-    metadata = started(3, "none").nodes[1].view.metadata
+    metadata = converted_cluster(3, "none").nodes[1].view.metadata
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})
     state = {"cluster_id": metadata.ring.cluster_id, "compares": True}

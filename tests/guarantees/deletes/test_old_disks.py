@@ -39,7 +39,7 @@ def delete_and_collect(cluster: MembershipCluster) -> None:
     assert cluster.bodies(KEY) == [None] * 3
 
 
-def founder_set_back(machine_restarts: bool) -> MembershipCluster:
+def cluster_with_restored_founder(machine_restarts: bool) -> MembershipCluster:
     """n1 is down, and its disk is from when it was alone and held a value that has been deleted and collected since."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)
     assert isinstance(cluster.put(1, KEY, b"v"), PutResult)
@@ -61,7 +61,7 @@ def check_gone(cluster: MembershipCluster) -> None:
 @pytest.mark.parametrize("machine_restarts", [False, True])
 @pytest.mark.parametrize("alone_ms", [0, HESITATION_MS + 100])
 def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: bool, alone_ms: float) -> None:
-    cluster = founder_set_back(machine_restarts)
+    cluster = cluster_with_restored_founder(machine_restarts)
     if alone_ms:
         cluster.cut(1, 2)
         cluster.cut(1, 3)
@@ -73,7 +73,7 @@ def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: b
 
 @pytest.mark.extended
 def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted_value() -> None:
-    cluster = founder_set_back(machine_restarts=False)
+    cluster = cluster_with_restored_founder(machine_restarts=False)
     transmit = cluster.transmit
 
     def without_rings(sender: int, target: int, message: PeerMessage) -> None:
@@ -155,7 +155,7 @@ STOCKED = [b"k%d" % index for index in range(20)]
 COLLECTED = STOCKED[:10]
 
 
-def stocked(size: int = 3) -> SmallCluster:
+def cluster_with_data(size: int = 3) -> SmallCluster:
     cluster = SmallCluster(size=size, options=QUICK_COLLECTION, anti_entropy=True)
     for key in STOCKED:
         assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
@@ -174,7 +174,7 @@ def delete_half_and_collect(cluster: SmallCluster) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -> None:
-    cluster = stocked(size)
+    cluster = cluster_with_data(size)
     number = cluster.preference_list(COLLECTED[0])[0][2]
     snapshot = Snapshot(cluster, number)
     cluster.world.run(20_000)
@@ -198,7 +198,7 @@ def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -
 def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(answer_after_ms: int) -> None:
     """The read is in the machine's memory: it has read the old copy, and asks another replica when the first is
     silent."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     key = COLLECTED[0]
     cluster.muted = {1, 2}
     cluster.sent.clear()
@@ -270,7 +270,7 @@ def removed(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
     return cluster, stores
 
 
-def shake_hands(cluster: MembershipCluster, host: int) -> HandshakeRefused:
+def attempt_handshake(cluster: MembershipCluster, host: int) -> HandshakeRefused:
     """Let the removed node dial a member from its stored ring, and return the answer."""
     sides = {}
     for number, role in ((REMOVED, Role.DIALER), (host, Role.ACCEPTOR)):
@@ -309,7 +309,7 @@ def test_a_node_that_has_left_is_refused_and_the_ring_stays(store: str) -> None:
     cluster.sent.clear()
     cluster.join(REMOVED)
     for number in members:
-        told = shake_hands(cluster, number)
+        told = attempt_handshake(cluster, number)
         assert told.code == RefusalCode.REMOVED and told.proven, "it can be sure of it, and stops"
         assert "n2 (member 2, " in told.reason and "empty data directory" in told.reason
         assert not cluster.linked(REMOVED, number), "nobody keeps a connection with it"

@@ -28,7 +28,14 @@ from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings
 from tests.guarantees.support.clusters import configure, read_and_delete
-from tests.property.pure_replicas import ActorChoice, Disk, PureReplicas, PureStore, by_the_rule, member_alone
+from tests.property.pure_replicas import (
+    ActorChoice,
+    Disk,
+    PureReplicas,
+    PureStore,
+    actor_without_epochs,
+    production_actor_rule,
+)
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep
 from tests.unit.exchange_cluster import exchange, plant, record_of, started
 from tests.unit.membership_cluster import MembershipCluster
@@ -321,7 +328,7 @@ def live_values(store: PureStore) -> list[bytes]:
     return [sibling.value for sibling in live_siblings(store.disk.record, 0)]
 
 
-def put_delete_reap_put(choose_actor: ActorChoice) -> tuple[PureReplicas, int]:
+def put_delete_collect_put(choose_actor: ActorChoice) -> tuple[PureReplicas, int]:
     """Run the scenario up to the handoff of the fallback's tombstone. Also returns the event of the new value."""
     replicas = PureReplicas(3, choose_actor)
     first, second, fallback = replicas.stores
@@ -337,14 +344,14 @@ def put_delete_reap_put(choose_actor: ActorChoice) -> tuple[PureReplicas, int]:
 
 
 def test_a_key_created_again_survives_the_late_tombstone() -> None:
-    replicas, created_again = put_delete_reap_put(by_the_rule)
+    replicas, created_again = put_delete_collect_put(production_actor_rule)
     replicas.exchange_all()
     for store in replicas.stores:
         assert live_values(store) == [b"%d" % created_again]
 
 
 def test_without_epochs_a_late_tombstone_erases_the_new_value() -> None:
-    replicas, created_again = put_delete_reap_put(member_alone)
+    replicas, created_again = put_delete_collect_put(actor_without_epochs)
     assert created_again not in replicas.standing(replicas.stores[0])
 
 
@@ -413,7 +420,7 @@ KEY = b"k"
 STEPS_MAX = 2_000
 
 
-class Moving:
+class TransferScenario:
     """A cluster in which data is about to move towards `target`, and the delete that comes in between."""
 
     def __init__(self, size: int) -> None:
@@ -476,8 +483,8 @@ class Moving:
         return acknowledged
 
 
-def being_filled() -> Moving:
-    moving = Moving(3)
+def replica_being_filled() -> TransferScenario:
+    moving = TransferScenario(3)
     moving.stock()
     cluster, target = moving.cluster, moving.target
     cluster.wipe(target)
@@ -486,8 +493,8 @@ def being_filled() -> Moving:
     return moving
 
 
-def hints_going_home() -> Moving:
-    moving = Moving(4)
+def hints_being_delivered() -> TransferScenario:
+    moving = TransferScenario(4)
     cluster, target = moving.cluster, moving.target
     cluster.kill(target)
     moving.stock()
@@ -497,9 +504,9 @@ def hints_going_home() -> Moving:
     return moving
 
 
-def _exchanging(initiator: int, peer: int) -> Moving:
+def _exchanging(initiator: int, peer: int) -> TransferScenario:
     """`peer` and `initiator` are positions in the preference list. The second replica has no data."""
-    moving = Moving(3)
+    moving = TransferScenario(3)
     cluster, write_replicas = moving.cluster, moving.write_replicas
     cluster.cut(write_replicas[1], write_replicas[0])
     cluster.cut(write_replicas[1], write_replicas[2])
@@ -517,11 +524,11 @@ def _exchanging(initiator: int, peer: int) -> Moving:
     return moving
 
 
-def compared_by_the_one_that_lacks_it() -> Moving:
+def compared_by_the_one_that_lacks_it() -> TransferScenario:
     return _exchanging(1, 0)
 
 
-def compared_by_the_one_that_has_it() -> Moving:
+def compared_by_the_one_that_has_it() -> TransferScenario:
     return _exchanging(0, 1)
 
 
@@ -529,9 +536,10 @@ def compared_by_the_one_that_has_it() -> Moving:
 @pytest.mark.sources
 @pytest.mark.parametrize("through", [0, 1, 2])
 @pytest.mark.parametrize(
-    "begin", [being_filled, hints_going_home, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it]
+    "begin",
+    [replica_being_filled, hints_being_delivered, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it],
 )
-def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], Moving], through: int) -> None:
+def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], TransferScenario], through: int) -> None:
     steps = begin().run_on(STEPS_MAX)
     assert steps > 5
     acknowledged, tried = 0, range(through, steps + 1, 3)  # Every step is tried through one of the three nodes.
@@ -545,8 +553,10 @@ def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], Mo
 
 @pytest.mark.slow
 @pytest.mark.sources
-@pytest.mark.parametrize("begin", [being_filled, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it])
-def test_a_delete_that_is_not_sent_to_the_transfers_receiver_is_not_lost(begin: Callable[[], Moving]) -> None:
+@pytest.mark.parametrize(
+    "begin", [replica_being_filled, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it]
+)
+def test_a_delete_that_is_not_sent_to_the_transfers_receiver_is_not_lost(begin: Callable[[], TransferScenario]) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
     steps = begin().run_on(STEPS_MAX)
     for step in range(steps + 1):

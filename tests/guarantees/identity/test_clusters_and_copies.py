@@ -60,7 +60,7 @@ def test_a_ring_of_another_cluster_is_never_adopted(way: int) -> None:
     assert cluster.ring_now().version == before.version + 4, "its own decisions go on"
 
 
-def shake_hands(cluster: MembershipCluster, stranger: Identity) -> HandshakeRefused:
+def attempt_handshake(cluster: MembershipCluster, stranger: Identity) -> HandshakeRefused:
     """Let the node of the other cluster dial n1, and return the answer."""
     ring = cluster.nodes[1].ring()
     members = {member.number: member for member in ring.members}
@@ -78,7 +78,7 @@ def shake_hands(cluster: MembershipCluster, stranger: Identity) -> HandshakeRefu
 @pytest.mark.parametrize("number", [2, CANDIDATE], ids=["a member", "a candidate that was with the other one before"])
 def test_a_node_that_is_pointed_at_the_wrong_cluster_is_refused_by_its_id(number: int) -> None:
     cluster = MembershipCluster(3)
-    refused = shake_hands(cluster, Identity(OTHERS_ID, number, f"{2:032x}", "n2"))
+    refused = attempt_handshake(cluster, Identity(OTHERS_ID, number, f"{2:032x}", "n2"))
     assert refused.code == RefusalCode.WRONG_CLUSTER
     assert OTHERS_ID in refused.reason and cluster.ring.cluster_id in refused.reason
 
@@ -86,7 +86,7 @@ def test_a_node_that_is_pointed_at_the_wrong_cluster_is_refused_by_its_id(number
 # --- Copies of the data directories that have run elsewhere are refused.
 
 
-def copies(production: SmallCluster, *started: int) -> SmallCluster:
+def start_clones(production: SmallCluster, *started: int) -> SmallCluster:
     """Copy all disks, and start the given nodes from the copies."""
     staging = SmallCluster()
     for number in (1, 2, 3):
@@ -99,7 +99,7 @@ def copies(production: SmallCluster, *started: int) -> SmallCluster:
     return staging
 
 
-def refused(host: SmallCluster, number: int, guest: SmallCluster, member: int) -> str:
+def refusal_reason(host: SmallCluster, number: int, guest: SmallCluster, member: int) -> str:
     """Return why node `number` of one cluster refuses a connection from `member` of the other."""
     node = guest.nodes[member]
     return host.nodes[number].on_greeting(member, node.incarnation, node.greet(number))
@@ -114,15 +114,15 @@ def test_a_cloned_node_that_has_run_elsewhere_cannot_replace_its_original(
     """n1 is down for maintenance when its clone connects to the production cluster."""
     production = SmallCluster()
     production.world.run(20_000)
-    staging = copies(production, *started)
+    staging = start_clones(production, *started)
     for cluster in (production, staging):
         cluster.world.run(60_000)
     production.kill(1)
     for cluster in (production, staging):
         cluster.world.run(away_ms)
     for number in (2, 3):
-        assert "belongs to a copy of the cluster" in refused(production, number, staging, 1)
-        assert "`quorate detach`" in refused(production, number, staging, 1)
+        assert "belongs to a copy of the cluster" in refusal_reason(production, number, staging, 1)
+        assert "`quorate detach`" in refusal_reason(production, number, staging, 1)
     production.join(1)
     production.world.run(1_000)
     assert production.linked(1, 2) and production.linked(1, 3), "the original is let in"
@@ -134,7 +134,7 @@ def test_cloned_nodes_that_were_started_while_production_was_down_are_refused() 
     production.world.run(60_000)
     for number in (1, 2, 3):
         production.kill(number)
-    staging = copies(production, 1, 2, 3)
+    staging = start_clones(production, 1, 2, 3)
     for cluster in (production, staging):
         cluster.world.run(60_000)
     for number in (2, 3):
@@ -142,7 +142,7 @@ def test_cloned_nodes_that_were_started_while_production_was_down_are_refused() 
     for cluster in (production, staging):
         cluster.world.run(20_000)
     for number in (2, 3):
-        assert "belongs to a copy of the cluster" in refused(production, number, staging, 1)
+        assert "belongs to a copy of the cluster" in refusal_reason(production, number, staging, 1)
     production.join(1)
     production.world.run(1_000)
     assert production.linked(1, 2) and production.linked(1, 3)

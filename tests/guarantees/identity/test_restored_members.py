@@ -255,7 +255,7 @@ def test_the_cluster_can_decide_changes_again_after_all_nodes_are_restored_from_
 KEY = b"k"
 
 
-def set_back(machine_restarts: bool) -> MembershipCluster:
+def restore_member(machine_restarts: bool) -> MembershipCluster:
     """n1 runs again as it was when it was alone; n2 and n3 run, and are cut off from it."""
     cluster = MembershipCluster(1, anti_entropy=True)
     snapshot = dict(cluster.engines[1].data)
@@ -272,7 +272,7 @@ def set_back(machine_restarts: bool) -> MembershipCluster:
 
 @pytest.mark.parametrize("machine_restarts", [False, True])
 def test_a_restored_founder_serves_when_the_others_have_connected(machine_restarts: bool) -> None:
-    cluster = set_back(machine_restarts)
+    cluster = restore_member(machine_restarts)
     cluster.world.run(HESITATION_MS / 2)
     for result in (cluster.get(1, KEY, 1), cluster.put(1, KEY, b"second", w=1)):
         assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", AWAITING_RING)
@@ -285,7 +285,7 @@ def test_a_restored_founder_serves_when_the_others_have_connected(machine_restar
 @pytest.mark.parametrize("machine_restarts", [False, True])
 def test_a_restored_founder_serves_alone_if_there_are_no_others(machine_restarts: bool) -> None:
     """A cluster of one node is restored from a backup like any other. What others have is merged when they connect."""
-    cluster = set_back(machine_restarts)
+    cluster = restore_member(machine_restarts)
     cluster.run_until(lambda: cluster.nodes[1].serves, "nobody has connected", HESITATION_MS + 100)
     assert isinstance(cluster.put(1, b"alone", b"v"), PutResult)
     cluster.heal()
@@ -301,7 +301,7 @@ def test_a_restored_founder_serves_alone_if_there_are_no_others(machine_restarts
 KEYS = [b"k%d" % index for index in range(20)]
 
 
-def grown(founders: int) -> MembershipCluster:
+def grown_cluster(founders: int) -> MembershipCluster:
     cluster = MembershipCluster(founders, anti_entropy=True)
     add_members(cluster, *range(founders + 1, founders + 3))
     for key in KEYS:
@@ -313,7 +313,7 @@ def grown(founders: int) -> MembershipCluster:
 @pytest.mark.parametrize("founders", [1, 2])
 def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(founders: int) -> None:
     """Two founders: the workers of one host, whose disk is lost."""
-    cluster = grown(founders)
+    cluster = grown_cluster(founders)
     for number in range(1, founders + 3):
         cluster.wipe(number) if number <= founders else cluster.kill(number)
     for number in range(1, founders + 1):
@@ -344,7 +344,7 @@ def test_a_founder_that_starts_a_new_cluster_after_losing_its_disk_is_caught() -
 
 
 def test_a_restored_founder_answers_no_request_before_the_others_have_connected() -> None:
-    cluster = grown(1)
+    cluster = grown_cluster(1)
     cluster.wipe(1)
     cluster.boot(1)
     cluster.world.run(300)
@@ -387,7 +387,7 @@ def test_a_cluster_file_counts_as_unused_until_a_node_has_served_with_it(tmp_pat
 
 def test_a_node_keeps_its_cluster_file_up_to_date(tmp_path: Path) -> None:
     """A copy of any node's file can then start any other member on an empty disk, including one that joined later."""
-    cluster = grown(1)
+    cluster = grown_cluster(1)
     rings = [cluster.founding, cluster.nodes[2].rings.chain.confirmed]
     kept = file_of(1)
     directory = DataDirectory.open(tmp_path / "n1")

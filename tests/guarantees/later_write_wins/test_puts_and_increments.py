@@ -18,7 +18,7 @@ from quorate.values.elements.changes import ADD, REMOVE, Change
 from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import third_of
-from tests.guarantees.support.commands import adding, always_writable, shown
+from tests.guarantees.support.commands import add_members_command, agreed_reply, always_writable
 from tests.guarantees.support.links import SlowLinks
 from tests.guarantees.support.races import JitteredCluster
 from tests.planted_bugs import caught
@@ -59,7 +59,7 @@ def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, se
         ("INCRBY @ 8", "INCR @", 9),
         ("ZINCRBY @ 8 n", "ZINCRBY @ 1 n", 9),
         ("SADD @ a", "SADD @ a", 0),
-        pytest.param(f"{adding('HSET', 'f', 200)}; HINCRBY @ n 8", "HINCRBY @ n 1", 9, id="large"),
+        pytest.param(f"{add_members_command('HSET', 'f', 200)}; HINCRBY @ n 8", "HINCRBY @ n 1", 9, id="large"),
     ],
 )
 def test_a_put_and_a_write_that_each_see_the_other_are_ordered(
@@ -72,7 +72,7 @@ def test_a_put_and_a_write_that_each_see_the_other_are_ordered(
     putter, writer = begin(cluster, third, put), begin(cluster, first, write)
     cluster.release(third, first)
     assert int(writer.receive()) == reply and not isinstance(putter.receive(), Exception)
-    assert shown(cluster, "GET @") == left
+    assert agreed_reply(cluster, "GET @") == left
 
 
 @always_writable
@@ -84,7 +84,7 @@ def test_an_increment_counts_from_a_put_that_ends_between_its_read_and_its_write
     assert not isinstance(begin(cluster, third, "SET @ 100").receive(), Exception)
     for link in list(cluster.held):
         cluster.release(*link)
-    assert (writer.receive(), shown(cluster, "GET @")) == (101, b"101")
+    assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
 
 
 @always_writable
@@ -101,7 +101,7 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_counts_from_it(con
     del cluster.held[first, third]
     writer = begin(cluster, first, "INCR @")
     cluster.release(second, third)
-    assert (writer.receive(), shown(cluster, "GET @")) == (101, b"101")
+    assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
 
 
 @always_writable
@@ -153,7 +153,7 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
     reply = client.receive()
     cluster.world.run(5_000)
     assert [type(answer) for answer in answers] == [PutResult] * len(values)
-    assert shown(cluster, "GET @") == values[-1]
+    assert agreed_reply(cluster, "GET @") == values[-1]
     return reply
 
 
@@ -195,7 +195,7 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
         bucket = coordinator.view.bucket(b"b")
         coordinator._merging_path.coordinate_put(Put(bucket, request, answers.append, 1_000))
 
-    cluster.call(first, on_numbered_key(0, f"{adding('HSET', 'f', fields)}; HINCRBY @ n 8; wait 5"))
+    cluster.call(first, on_numbered_key(0, f"{add_members_command('HSET', 'f', fields)}; HINCRBY @ n 8; wait 5"))
     cluster.held = {(second, first): [], (third, first): []}
     at_third(missed)
     cluster.run_until(lambda: answers, "the missed write is acknowledged", step_ms=1)
@@ -240,14 +240,16 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
 
 
 @always_writable
-@pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
+@pytest.mark.parametrize(
+    "missed", ["INCRBY @ 5", "SADD @ a", add_members_command("SADD", "m", 200)], ids=["sum", "set", "large"]
+)
 @pytest.mark.parametrize("delete", [False, True])
 def test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it(
     conflicts: str, missed: str, delete: bool
 ) -> None:
     cluster, answer = overtaken_put(conflicts, missed, "KV.GET @", delete)
     assert isinstance(answer, PutResult)
-    assert shown(cluster, "GET @") == (None if delete else b"100")
+    assert agreed_reply(cluster, "GET @") == (None if delete else b"100")
 
 
 @pytest.mark.sources
@@ -257,7 +259,9 @@ def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
 
 
 @always_writable
-@pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a", adding("SADD", "m", 200)], ids=["sum", "set", "large"])
+@pytest.mark.parametrize(
+    "missed", ["INCRBY @ 5", "SADD @ a", add_members_command("SADD", "m", 200)], ids=["sum", "set", "large"]
+)
 @pytest.mark.parametrize("forgets", FORGETS)
 def test_a_missed_write_with_a_fast_clock_is_treated_as_possibly_later(
     conflicts: str, missed: str, forgets: bool
@@ -270,14 +274,14 @@ def test_a_missed_write_with_a_fast_clock_is_treated_as_possibly_later(
 def test_an_overtaken_put_has_an_unknown_outcome_if_later_increments_continue_older_ones(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
-    assert shown(cluster, "GET @") == b"106"
+    assert agreed_reply(cluster, "GET @") == b"106"
 
 
 @always_writable
 def test_increments_that_build_only_on_the_put_survive(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
-    assert shown(cluster, "GET @") == b"101"
+    assert agreed_reply(cluster, "GET @") == b"101"
 
 
 @always_writable
@@ -286,7 +290,7 @@ def test_increments_that_build_only_on_the_put_survive(conflicts: str) -> None:
 def test_an_increment_survives_after_a_put_that_missed_no_write(conflicts: str, forgets: bool, delete: bool) -> None:
     cluster, answer = overtaken_put(conflicts, "GET @", "INCR @", delete, forgets=forgets)
     assert answer.kind == "unknown" if forgets else isinstance(answer, PutResult)
-    assert shown(cluster, "GET @") == (b"1" if delete else b"101")
+    assert agreed_reply(cluster, "GET @") == (b"1" if delete else b"101")
 
 
 @always_writable
@@ -308,7 +312,7 @@ def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(co
     cluster.held = {}
     cluster.world.run(5_000)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
-    assert shown(cluster, "GET @") == b"106"
+    assert agreed_reply(cluster, "GET @") == b"106"
 
 
 @always_writable
@@ -332,13 +336,13 @@ def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> No
     cluster.come_back(cluster.second)
     cluster.world.run(5_000)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
-    assert shown(cluster, "GET @") == b"106"
+    assert agreed_reply(cluster, "GET @") == b"106"
 
 
 @always_writable
 def test_a_delete_that_has_missed_only_strings_leaves_a_later_increment(conflicts: str) -> None:
     cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
-    assert shown(cluster, "GET @") == b"1"
+    assert agreed_reply(cluster, "GET @") == b"1"
 
 
 def test_an_increment_that_has_read_the_put_survives() -> None:
@@ -355,7 +359,7 @@ def test_an_increment_that_has_read_the_put_survives() -> None:
     cluster.release(first, third)
     cluster.come_back(cluster.second)
     cluster.world.run(5_000)
-    assert shown(cluster, "GET @") == b"101"
+    assert agreed_reply(cluster, "GET @") == b"101"
 
 
 @always_writable
@@ -387,7 +391,7 @@ def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: byt
     cluster.world.run(10)
     cluster.release(first, third)
     cluster.world.run(5_000)
-    assert shown(cluster, "GET @") == left
+    assert agreed_reply(cluster, "GET @") == left
 
 
 @pytest.mark.every_case

@@ -155,7 +155,7 @@ def test_a_put_with_an_operation_id_does_not_repeat_over_an_edit() -> None:
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.read(setter)[1] == [b"v+"]
 
 
-def cross_an_append(cluster: SlowLinks) -> int:
+def race_with_append(cluster: SlowLinks) -> int:
     """Let the second round of the put with id 7 race with an APPEND. Returns the put's coordinator."""
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
@@ -176,7 +176,7 @@ def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
 
 def test_a_retry_treats_a_hidden_second_round_as_replaced() -> None:
     cluster = SlowLinks("siblings")
-    setter = cross_an_append(cluster)
+    setter = race_with_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
     assert cluster.read(setter)[1] == [b"u+"]
 
@@ -298,7 +298,7 @@ def test_a_context_replaces_a_retry_at_a_node_that_never_had_the_value(conflicts
     assert [cluster.read(node)[1] for node in cluster.nodes] == [[b"new"]] * 4
 
 
-def held_back(conflicts: str) -> tuple[SlowLinks, list[int]]:
+def cluster_with_held_links(conflicts: str) -> tuple[SlowLinks, list[int]]:
     """A cluster in which all messages between the replicas wait, and those replicas."""
     cluster = SlowLinks(conflicts)
     replicas = list(cluster.preference_list(b"{k}")[0])
@@ -306,7 +306,7 @@ def held_back(conflicts: str) -> tuple[SlowLinks, list[int]]:
     return cluster, replicas
 
 
-def exchange(cluster: SlowLinks, *links: tuple[int, int]) -> None:
+def deliver_held(cluster: SlowLinks, *links: tuple[int, int]) -> None:
     """Deliver what waits on these links. Later messages wait again."""
     for link in links:
         cluster.deliver(*link)
@@ -326,59 +326,59 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 @always_writable
 @pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
 def test_the_second_round_of_a_retried_delete_keeps_a_write_that_has_read_it(conflicts: str, write: str) -> None:
-    cluster, (editor, other, deleter) = held_back(conflicts)
+    cluster, (editor, other, deleter) = cluster_with_held_links(conflicts)
     cluster.begin(deleter, "KV.DEL b:{k} OP 7")
     cluster.begin(other, "KV.DEL b:{k} OP 7")
-    exchange(cluster, (deleter, editor))
+    deliver_held(cluster, (deleter, editor))
     context = cluster.call(deleter, "KV.GET b:{k} R 1")[0].decode()
     written = cluster.begin(editor, write.replace("@", context))
-    exchange(cluster, *[(editor, deleter), (deleter, editor)] * 3)
+    deliver_held(cluster, *[(editor, deleter), (deleter, editor)] * 3)
     assert not isinstance(written.replies()[0], Exception)
     cluster.held[editor, other].clear()
-    exchange(cluster, (other, editor), (editor, other))
+    deliver_held(cluster, (other, editor), (editor, other))
     assert final_values(cluster) == [b"new"]
 
 
 @always_writable
 def test_the_second_round_of_a_put_keeps_an_increment_made_on_its_retry(conflicts: str) -> None:
-    cluster, (editor, other, setter) = held_back(conflicts)
+    cluster, (editor, other, setter) = cluster_with_held_links(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
     retry = cluster.begin(other, "KV.PUT b:{k} 100 OP 7 MARKED")
-    exchange(cluster, *[(other, editor), (editor, other)] * 3)
+    deliver_held(cluster, *[(other, editor), (editor, other)] * 3)
     increment = cluster.begin(editor, "INCR b:{k}")
-    exchange(cluster, *[(editor, other), (other, editor)] * 6)
+    deliver_held(cluster, *[(editor, other), (other, editor)] * 6)
     assert not isinstance(retry.replies()[0], Exception) and increment.replies() == [101]
     cluster.held[editor, setter].clear()
-    exchange(cluster, (setter, editor), (editor, setter))
+    deliver_held(cluster, (setter, editor), (editor, setter))
     assert final_values(cluster) == [b"101"]
     assert "UNKNOWN" in str(first.replies()[0])
 
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_retried_put_survives_a_race_between_an_increment_and_its_second_round(order: int) -> None:
-    cluster, (editor, *others) = held_back("siblings")
+    cluster, (editor, *others) = cluster_with_held_links("siblings")
     first, second = others[::order]
     retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
-    exchange(cluster, (second, editor), (second, first))  # Its reads find no earlier attempt.
+    deliver_held(cluster, (second, editor), (second, first))  # Its reads find no earlier attempt.
     cluster.begin(first, "KV.PUT b:{k} 100 OP 7")
     cluster.held[first, second].pop()
-    exchange(cluster, (editor, second), (first, second), (first, editor), (second, editor))
+    deliver_held(cluster, (editor, second), (first, second), (first, editor), (second, editor))
     increment = cluster.begin(editor, "INCR b:{k}")
-    exchange(cluster, *[(editor, first), (first, editor)] * 4, (editor, second))
+    deliver_held(cluster, *[(editor, first), (first, editor)] * 4, (editor, second))
     assert final_values(cluster) == [b"101"]
     assert increment.replies() == [101] and not isinstance(retry.replies()[0], Exception)
 
 
 def test_a_put_replaced_by_its_retry_does_not_remove_a_later_write() -> None:
-    cluster, (editor, other, setter) = held_back("siblings")
+    cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.begin(setter, "KV.PUT b:{k} v OP 7")
     context = cluster.call(setter, "KV.GET b:{k} R 1")[0].decode()
     cluster.begin(editor, f"KV.PUT b:{{k}} new CTX {context}")
     cluster.begin(other, "SET b:{k} u")
     cluster.held[editor, other].clear()
-    exchange(cluster, (other, editor))
+    deliver_held(cluster, (other, editor))
     cluster.begin(other, "KV.PUT b:{k} v OP 7 W 1")
-    exchange(cluster, (editor, other))
+    deliver_held(cluster, (editor, other))
     assert final_values(cluster) == [b"u"]
 
 
@@ -410,16 +410,16 @@ def test_ids_of_read_values_and_ids_of_retries_do_not_evict_each_other() -> None
 
 
 def test_the_second_round_of_a_set_keeps_an_increment_of_its_value() -> None:
-    cluster, (editor, other, setter) = held_back("siblings")
+    cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.be_impatient(editor)
     cluster.begin(other, "SET b:{k} 7")
     put = cluster.begin(setter, "SET b:{k} 100")
-    exchange(cluster, (other, editor), (setter, editor))
+    deliver_held(cluster, (other, editor), (setter, editor))
     increment = cluster.begin(editor, "INCR b:{k}")
-    exchange(cluster, *[(editor, other), (other, editor)] * 8)
+    deliver_held(cluster, *[(editor, other), (other, editor)] * 8)
     cluster.held[editor, setter].clear()
     cluster.held[other, setter].clear()
-    exchange(cluster, (setter, other), (other, setter))
+    deliver_held(cluster, (setter, other), (other, setter))
     assert increment.replies() == [101] and final_values(cluster)[-1] == b"101"
     assert "UNKNOWN" in str(put.replies()[0])
 

@@ -162,7 +162,7 @@ def edit_survives(conflicts: str, created: str, earlier: str, replacement: str) 
     return cluster
 
 
-def lifetime_in_the_end(cluster: RedisCluster) -> int:
+def final_ttl(cluster: RedisCluster) -> int:
     cluster.heal()
     cluster.world.run(5_000)
     assert cluster.call(cluster.first, "GET b:k").startswith(b"12")
@@ -188,7 +188,7 @@ def race(
     cluster.part(cluster.first)
     cluster.world.run(10_000)
     assert not isinstance(cluster.call(cluster.second if at_replica else cluster.fallback, later), Exception)
-    return lifetime_in_the_end(cluster)
+    return final_ttl(cluster)
 
 
 @pytest.mark.extended
@@ -233,7 +233,7 @@ def test_an_edit_with_a_longer_ttl_beats_a_concurrent_ttl_change(conflicts: str,
     cluster = edit_survives(conflicts, "SET b:k 1", "EXPIRE b:k 300", "DEL b:k")
     cluster.call(cluster.first, concurrent)
     cluster.call(cluster.second, later)
-    assert lifetime_in_the_end(cluster) == 3600
+    assert final_ttl(cluster) == 3600
 
 
 def test_a_replaced_ttl_change_does_not_return_when_the_delete_arrives() -> None:
@@ -249,20 +249,20 @@ def test_a_replaced_ttl_change_does_not_return_when_the_delete_arrives() -> None
     deliver(cluster, encoded_at(cluster, editor), replica, "siblings")
     cluster.call(editor, "EXPIRE b:k 600")
     deliver(cluster, changed, editor, "siblings")
-    assert lifetime_in_the_end(cluster) == 3600
+    assert final_ttl(cluster) == 3600
 
 
 def test_the_longer_ttl_of_a_value_that_was_not_replaced_beats_the_ttl_of_its_edit() -> None:
     cluster = RedisCluster("w=1", "r=1")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides("EXPIRE b:k 3600", "APPEND b:k 2; EXPIRE b:k 600")
-    assert lifetime_in_the_end(cluster) == 3600
+    assert final_ttl(cluster) == 3600
 
 
 # --- A command's reply is about the value whose TTL it has changed.
 
 
-def interrupted(cluster: RedisCluster, command: str, between: str, key: int = 0) -> tuple[Any, int]:
+def reply_when_interrupted(cluster: RedisCluster, command: str, between: str, key: int = 0) -> tuple[Any, int]:
     """The reply to `command` if `between` comes after its read, and then the key's lifetime in hundreds of seconds."""
     coordinator, held = cluster.nodes[cluster.second].coordinator, []
     put = coordinator.put
@@ -300,7 +300,7 @@ def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflict
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTIONS):
         cluster.call(cluster.first, on_numbered_key(key, created))
-        assert interrupted(cluster, command, between, key) == (reply, ttl_s), (created, command, between)
+        assert reply_when_interrupted(cluster, command, between, key) == (reply, ttl_s), (created, command, between)
 
 
 @pytest.mark.sources
@@ -309,7 +309,7 @@ def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) 
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))
-    reply, ttl_s = interrupted(cluster, "GETEX @ EX 100", f"DEL @; SADD @ {added}")
+    reply, ttl_s = reply_when_interrupted(cluster, "GETEX @ EX 100", f"DEL @; SADD @ {added}")
     assert str(reply).startswith("WRONGTYPE") and ttl_s == -1
 
 
@@ -317,7 +317,7 @@ def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) 
 def test_persist_finds_the_ttl_of_the_bucket_on_a_new_value() -> None:
     cluster = tagged_cluster("ttl=600")
     cluster.call(cluster.first, on_numbered_key(0, "INCR @; PERSIST @"))
-    assert interrupted(cluster, "PERSIST @", "DEL @; INCR @") == (1, -1)
+    assert reply_when_interrupted(cluster, "PERSIST @", "DEL @; INCR @") == (1, -1)
 
 
 @pytest.mark.sources

@@ -39,12 +39,12 @@ KEYS = ALL_KEYS[:16]
 R = W = 2
 
 
-def operator(deaf: tuple[int, ...]) -> int:
+def operator_node(deaf: tuple[int, ...]) -> int:
     """Return the node that receives the operator's commands."""
     return next(number for number in (2, 3, 4) if number not in deaf)
 
 
-def hindered(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
+def is_plan_blocked(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
     """Return whether two changing replicas of some partition receive no messages, which blocks the plan for all
     nodes."""
     before = PreferenceLists(cluster.ring)
@@ -55,7 +55,7 @@ def hindered(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
 def advance(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, end: str, limit_ms: float) -> bool:
     """Advance all nodes that receive messages to the next stage. Returns False if they do not get there in time."""
     if begin == BEFORE:
-        cluster.begin(operator(deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
+        cluster.begin(operator_node(deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
     version = 1 + COURSE.index(end)
     until_ms = cluster.world.now_ms + limit_ms
     while cluster.world.now_ms < until_ms:
@@ -107,7 +107,7 @@ def get_all(cluster: MembershipCluster, node: int, keys: list[bytes]) -> dict[by
     return answers
 
 
-def done(answers: dict[bytes, Any]) -> list[bytes]:
+def acknowledged_keys(answers: dict[bytes, Any]) -> list[bytes]:
     return [key for key, answer in answers.items() if isinstance(answer, PutResult)]
 
 
@@ -123,15 +123,15 @@ def check_read(answers: dict[bytes, Any], prefix: bytes) -> None:
 def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newer: str, deaf: tuple[int, ...]) -> None:
     cluster, reached = at_versions(older, newer, deaf)
     if not reached:
-        assert hindered(cluster, deaf), "only too many replicas that hear nothing hold up a plan"
+        assert is_plan_blocked(cluster, deaf), "only too many replicas that hear nothing hold up a plan"
         return
-    behind, ahead = deaf[0], operator(deaf)
+    behind, ahead = deaf[0], operator_node(deaf)
     first = put_all(cluster, ahead, b"1-")
-    written = done(first)
+    written = acknowledged_keys(first)
     reads = get_all(cluster, behind, written)
     check_read(reads, b"1-")
     second = put_all(cluster, behind, b"2-")
-    rewritten = done(second)
+    rewritten = acknowledged_keys(second)
     reads_ahead = get_all(cluster, ahead, rewritten)
     check_read(reads_ahead, b"2-")
     assert written and len(reads) < len(written), "some were answered by the newer ring alone, others wait"
@@ -139,7 +139,7 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
     cluster.holds = lambda sender, target, message: isinstance(message, Write) and target not in (*deaf, GONE)
     third = put_all(cluster, behind, b"3-")
     cluster.holds = no_messages
-    check_read(get_all(cluster, ahead, done(third)), b"3-")
+    check_read(get_all(cluster, ahead, acknowledged_keys(third)), b"3-")
     cluster.release_held()
     cluster.drops = no_messages
     cluster.run_until(
@@ -148,7 +148,7 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
         ),
         "whoever waits goes on as soon as it hears of the newer ring",
     )
-    assert all(done(answers) == list(answers) for answers in (first, second, third))
+    assert all(acknowledged_keys(answers) == list(answers) for answers in (first, second, third))
     check_read(reads, b"1-")
     check_read(reads_ahead, b"2-")
     cluster.until_steady()

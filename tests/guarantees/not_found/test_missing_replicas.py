@@ -28,7 +28,7 @@ from tests.unit.transaction_cluster import TransactionCluster
 KEY = b"cart"
 
 
-def with_homes_down(down: int, size: int = 6) -> tuple[SmallCluster, list[int], list[int]]:
+def with_replicas_down(down: int, size: int = 6) -> tuple[SmallCluster, list[int], list[int]]:
     """Return the cluster, replicas and fallbacks of a key that all three replicas have acknowledged."""
     cluster = SmallCluster(size=size)
     write_replicas, fallbacks = cluster.preference_list(KEY)
@@ -50,7 +50,7 @@ def absent_key(cluster: SmallCluster, write_replicas: list[int]) -> bytes:
 @pytest.mark.every_case
 @pytest.mark.parametrize("r", [1, 2, 3])
 def test_a_read_is_unavailable_without_any_of_the_keys_replicas(r: int) -> None:
-    cluster, write_replicas, fallbacks = with_homes_down(3)
+    cluster, write_replicas, fallbacks = with_replicas_down(3)
     for number in fallbacks:
         failure = cluster.get(number, KEY, r)
         assert is_unavailable(failure) and isinstance(failure, Failure)
@@ -58,14 +58,14 @@ def test_a_read_is_unavailable_without_any_of_the_keys_replicas(r: int) -> None:
 
 
 def test_a_value_is_found_as_long_as_one_replica_is_reachable() -> None:
-    cluster, write_replicas, fallbacks = with_homes_down(2)
+    cluster, write_replicas, fallbacks = with_replicas_down(2)
     for number in (write_replicas[2], *fallbacks):
         assert cluster.values(number, KEY, r=3) == [b"100 things"]
 
 
 @pytest.mark.parametrize("down", [0, 1, 2])
 def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
-    cluster, write_replicas, fallbacks = with_homes_down(3)
+    cluster, write_replicas, fallbacks = with_replicas_down(3)
     for home in write_replicas[down:]:
         cluster.join(home)
     cluster.world.run(10)
@@ -78,7 +78,7 @@ def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
 
 def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
     """The delete's coordinator may not have seen the value that it should delete."""
-    cluster, _, fallbacks = with_homes_down(3)
+    cluster, _, fallbacks = with_replicas_down(3)
     assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
     for number in fallbacks:
         assert is_unavailable(cluster.get(number, KEY, r=1))
@@ -86,7 +86,7 @@ def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
 
 
 def test_a_value_on_one_fallback_is_found_through_other_nodes() -> None:
-    cluster, _, fallbacks = with_homes_down(3)
+    cluster, _, fallbacks = with_replicas_down(3)
     for other in fallbacks[1:]:
         cluster.cut(fallbacks[0], other)
     assert isinstance(cluster.put(fallbacks[0], KEY, b"new", w=1), PutResult)
@@ -99,7 +99,7 @@ def test_a_value_on_one_fallback_is_found_through_other_nodes() -> None:
 @pytest.mark.extended
 def test_a_bounded_number_of_fallbacks_is_asked() -> None:
     """With two replicas down, every read of an absent key asks fallbacks."""
-    cluster, write_replicas, _ = with_homes_down(2, size=12)
+    cluster, write_replicas, _ = with_replicas_down(2, size=12)
     never = absent_key(cluster, write_replicas)
     cluster.sent.clear()
     assert is_unavailable(cluster.get(write_replicas[2], never, r=2))
@@ -107,7 +107,7 @@ def test_a_bounded_number_of_fallbacks_is_asked() -> None:
 
 
 def test_a_listing_reports_no_key_as_missing_without_its_replicas() -> None:
-    cluster, _, fallbacks = with_homes_down(2)
+    cluster, _, fallbacks = with_replicas_down(2)
     listed, cursor = [], ""
     while True:
         request = KeysRequest(b"b", cursor=cursor)

@@ -15,6 +15,7 @@ from quorate.dynamo.requests import GetRequest
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.values.requests import ForwardPut
 from tests.unit.api.resp.outages import KEY, Outage
+from tests.unit.pop_faults import TAKES, change_after_each_prepare, taken_in
 from tests.unit.redis_cluster import (
     AP,
     EU,
@@ -27,7 +28,6 @@ from tests.unit.redis_cluster import (
     tagged_cluster,
 )
 from tests.unit.resp_session import Session, command
-from tests.unit.takes import TAKES, change_after_each_prepare, taken_in
 from tests.unit.transaction_cluster import TransactionCluster
 
 # --- A pop in an always-writable bucket gets no answer from its coordinator.
@@ -44,7 +44,7 @@ def test_an_abandoned_pop_is_not_executed_later(late: type) -> None:
     assert cluster.call(cluster.first, on_key("wait 1000; GET @")) == b"next"
 
 
-def never_settled(cluster: RedisCluster, client: Session) -> Any:
+def reply_to_cut_off_pop(cluster: RedisCluster, client: Session) -> Any:
     """Return the reply to a pop through `second` that is done, if that node is cut off before it learns the outcome."""
     cluster.part(cluster.second)
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX + 2_000)
@@ -60,7 +60,7 @@ def test_the_error_of_a_failed_pop_carries_the_whole_popped_value(value: bytes) 
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
     hold_back(cluster, cluster.first, ForwardReply)
     client.connection.data_received(command("SET", on_key("@"), value) + command("GETDEL", on_key("@")))
-    assert taken_in(never_settled(cluster, client)) == [value]
+    assert taken_in(reply_to_cut_off_pop(cluster, client)) == [value]
 
 
 @pytest.mark.slow
@@ -69,7 +69,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}"))
     delivered = cluster.call(cluster.second, on_key("SPOP @ 1400"))
     hold_back(cluster, cluster.first, ForwardReply)
-    named = taken_in(never_settled(cluster, send(cluster, cluster.second, on_key("SPOP @ 1400"))))
+    named = taken_in(reply_to_cut_off_pop(cluster, send(cluster, cluster.second, on_key("SPOP @ 1400"))))
     left = cluster.call(cluster.first, on_key("SMEMBERS @"))
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 

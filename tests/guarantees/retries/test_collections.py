@@ -14,7 +14,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.values.elements.elements import HASH
 from quorate.values.plain.operations import FORGOTTEN
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.commands import EVERY_TYPE, always_writable, every_kind, large
+from tests.guarantees.support.commands import EVERY_TYPE, always_writable, collection_json, every_kind
 from tests.unit.counted_members import agree, count, do, forget, intercept
 from tests.unit.long_commands import coordinated
 from tests.unit.paged_cluster import cluster_of
@@ -123,18 +123,18 @@ def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, siz
 
 def part(kind: str, begin: int, end: int) -> str:
     """A part with a lifetime, without a context, and not marked as a retry."""
-    return f"KV.PUTPART b:k {begin} application/vnd.quorate.{kind}+json {large(kind, begin, end)} TTL 0"
+    return f"KV.PUTPART b:k {begin} application/vnd.quorate.{kind}+json {collection_json(kind, begin, end)} TTL 0"
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("members", [100, 1_000])
 def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts: str, kind: str, members: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    attempt(cluster, kind, document=large(kind, 0, members))
+    attempt(cluster, kind, document=collection_json(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
     assert cluster.call(1, part(kind, members, members + 50)) == b"OK"
     before = values_and_expiries(cluster)
-    assert isinstance(attempt(cluster, kind, 3_000, document=large(kind, 0, members)), bytes)
+    assert isinstance(attempt(cluster, kind, 3_000, document=collection_json(kind, 0, members)), bytes)
     assert values_and_expiries(cluster) == before and before[0][1] == expiry_ms
 
 
@@ -153,8 +153,8 @@ def test_a_lost_put_does_not_count_as_done_just_because_the_key_has_its_members(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    cluster.call(1, f"KV.PUT b:k {large('hash', 0, held)} TYPE {MEDIA_TYPES[HASH]}; {then}")
-    assert FORGOTTEN in str(attempt(cluster, "hash", 100, document=large("hash", 0, members)))
+    cluster.call(1, f"KV.PUT b:k {collection_json('hash', 0, held)} TYPE {MEDIA_TYPES[HASH]}; {then}")
+    assert FORGOTTEN in str(attempt(cluster, "hash", 100, document=collection_json("hash", 0, members)))
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
@@ -170,7 +170,7 @@ def test_a_part_is_not_appended_to_a_different_collection(conflicts: str, kind: 
 
 def test_a_part_continues_a_list_that_workers_are_popping() -> None:
     cluster = RedisCluster("conflicts=none")
-    attempt(cluster, "list", document=large("list", 0, 100))
+    attempt(cluster, "list", document=collection_json("list", 0, 100))
     assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90
 
 

@@ -26,9 +26,9 @@ from quorate.values.versions.context_tokens import decode_context
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import Client, configure, isolate, record_at
-from tests.guarantees.support.commands import always_writable, read_token, to_single_values, values_after_return
+from tests.guarantees.support.commands import always_writable, read_token, to_single_values, values_after_healing
 from tests.planted_bugs import caught
-from tests.unit.conversion_cluster import ConversionCluster, started
+from tests.unit.conversion_cluster import ConversionCluster, converted_cluster
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.outcome_cluster import KEY as REPEATED_KEY
@@ -202,7 +202,7 @@ def test_a_first_attempt_stays_replaced_once_its_retry_was_replaced(
 ) -> None:
     cluster = after_a_failure(conflicts)
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
-    assert values_after_return(cluster) == {left}
+    assert values_after_healing(cluster) == {left}
 
 
 @pytest.mark.extended
@@ -210,7 +210,7 @@ def test_a_write_that_merges_retried_siblings_remembers_them_all() -> None:
     cluster = after_a_failure(context=decode_context(""))
     assert len(cluster.values(cluster.second, b"{k}")) == CLIENTS
     assert not isinstance(cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {read_token(cluster)}"), Exception)
-    assert values_after_return(cluster) == {()}
+    assert values_after_healing(cluster) == {()}
 
 
 def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() -> None:
@@ -219,14 +219,14 @@ def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() ->
     assert len(token) < 400
     cluster.heal(introduced=True)
     assert isinstance(cluster.put(cluster.first, b"{k}", context=decode_context(token), delete=True), PutResult)
-    assert values_after_return(cluster) == {()}
+    assert values_after_healing(cluster) == {()}
 
 
 def test_a_node_that_cannot_find_the_retries_refuses_the_context() -> None:
     cluster = after_a_failure()
     refused = cluster.put(cluster.first, b"{k}", b"new", decode_context(read_token(cluster)), w=1)
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
-    assert values_after_return(cluster) == {(b"50",)}
+    assert values_after_healing(cluster) == {(b"50",)}
 
 
 @pytest.mark.extended
@@ -240,14 +240,14 @@ def test_a_first_attempt_stays_replaced_however_long_a_fallback_holds_it() -> No
     cluster.world.run(181_000)
     cluster.pass_time_in_touch()
     assert cluster.call(cluster.second, "DEL b:{k}") == 1
-    assert values_after_return(cluster) == {()}
+    assert values_after_healing(cluster) == {()}
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("line", ["SET b:{k} new", "APPEND b:{k} +", "DEL b:{k}"])
 def test_the_list_of_retries_shrinks_once_all_attempts_have_arrived(line: str) -> None:
     cluster = after_a_failure()
-    assert values_after_return(cluster) == {(b"50",)}
+    assert values_after_healing(cluster) == {(b"50",)}
     cluster.call(cluster.second, "wait 181000; SET b:{k} early")
     assert listed(cluster) > CLIENTS
     cluster.pass_time_in_touch()
@@ -264,7 +264,7 @@ def test_a_key_with_a_full_retry_list_refuses_retries_and_accepts_other_writes(m
     assert cluster.values(cluster.second, b"{k}") == [b"%d" % (CLIENTS - 1)]
     assert isinstance(retry(cluster, 7), PutResult)
     assert cluster.call(cluster.second, "DEL b:{k}") == 1
-    assert values_after_return(cluster) == {()}
+    assert values_after_healing(cluster) == {()}
 
 
 # --- A node does not begin a write that its client has given up.
@@ -371,7 +371,7 @@ ORDERS = pytest.mark.parametrize("nodes", list(permutations((1, 2, 3))))
 
 
 def apart() -> ConversionCluster:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.isolate(1)
     cluster.isolate(2)
     cluster.world.run(10)
@@ -404,7 +404,7 @@ def test_a_late_attempt_does_not_beat_the_value_that_reads_return(conflicts: str
 @to_single_values
 @ORDERS
 def test_a_late_attempt_does_not_bring_back_a_removed_lifetime(conflicts: str, nodes: tuple[int, ...]) -> None:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.isolate(nodes[0])
     put_alone(cluster, nodes[1], b"v", operation=7, ttl_ms=20_000)
     cluster.call(lambda reply: cluster.nodes[nodes[1]].change_expiry(ExpiryRequest(b"b", b"k"), reply))

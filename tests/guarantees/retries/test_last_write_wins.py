@@ -11,7 +11,7 @@ from quorate.node.upkeep.tombstones.rules import after_collection
 from quorate.values.requests import PutRequest
 from quorate.values.versions.losers import is_loser
 from tests.guarantees.support.clusters import isolate, record_at, third_of
-from tests.guarantees.support.commands import read_token, values_after_return
+from tests.guarantees.support.commands import read_token, values_after_healing
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 
 KEY = b"{k}"
@@ -59,7 +59,7 @@ def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[by
     assert cluster.values(cluster.second, KEY) == [b"7"]
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
     assert not any(map(is_loser, held(cluster, cluster.second)))
-    assert values_after_return(cluster) == {left}
+    assert values_after_healing(cluster) == {left}
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_the_losing_write_stays_hidden_in_another_kind_of_bucket(conflicts: str)
     cluster.call(cluster.second, f"KV.BUCKET b conflicts={conflicts}")
     cluster.until_steady()
     cluster.world.run(10_000)
-    assert values_after_return(cluster) == {(b"old",)}
+    assert values_after_healing(cluster) == {(b"old",)}
 
 
 def test_the_losing_write_is_collected_like_a_tombstone() -> None:
@@ -117,7 +117,7 @@ def test_the_retry_of_a_put_that_lost_to_an_older_value_replaces_it() -> None:
     cluster = after_a_lost_race()
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)
-    assert values_after_return(cluster) == {(b"new",)}
+    assert values_after_healing(cluster) == {(b"new",)}
 
 
 def test_a_late_retry_of_a_put_that_lost_is_not_applied_or_reported_as_done() -> None:
@@ -125,7 +125,7 @@ def test_a_late_retry_of_a_put_that_lost_is_not_applied_or_reported_as_done() ->
     cluster.world.run(30_000)
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)
     assert isinstance(retried, Failure) and retried.kind == "unknown"
-    assert values_after_return(cluster) == {(b"old",)}
+    assert values_after_healing(cluster) == {(b"old",)}
 
 
 RACED_KEY = b"{k}0"

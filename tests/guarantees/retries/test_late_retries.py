@@ -34,7 +34,7 @@ WRITES = 2 * ENDED_MAX
 SIDES = ["replica", "fallbacks"]
 
 
-class Split(RedisCluster):
+class PartitionedCluster(RedisCluster):
     """Five nodes in two groups. `near` has a replica and a fallback, or two fallbacks.
 
     The clocks of `far` are ahead, so that its retry would win by time.
@@ -93,8 +93,8 @@ def update(cluster: MembershipCluster, node: int, times: int = WRITES, r: int = 
         assert isinstance(cluster.put(node, KEY, b"new", context, operation=1_000 + number), PutResult)
 
 
-def replaced(conflicts: str = "siblings", side: str = "replica") -> Split:
-    cluster = Split(conflicts, side)
+def replaced(conflicts: str = "siblings", side: str = "replica") -> PartitionedCluster:
+    cluster = PartitionedCluster(conflicts, side)
     cluster.put_on_both_sides()
     update(cluster, cluster.near[0])
     return cluster
@@ -154,7 +154,7 @@ def test_a_late_retry_does_not_make_an_expired_key_appear_in_listings() -> None:
 @pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
 @always_writable
 def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> None:
-    cluster = Split(conflicts)
+    cluster = PartitionedCluster(conflicts)
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.ports[cluster.far[0]].skew_ms = 40_000
     cluster.put_on_both_sides()
@@ -167,7 +167,7 @@ def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> No
 
 @pytest.mark.extended
 def test_one_write_can_replace_more_siblings_than_it_can_list() -> None:
-    cluster = Split()
+    cluster = PartitionedCluster()
     for operation in range(1, WRITES):
         cluster.put_on_both_sides(operation, context=EMPTY_CONTEXT)
     update(cluster, cluster.near[0], 1)
@@ -176,7 +176,7 @@ def test_one_write_can_replace_more_siblings_than_it_can_list() -> None:
 
 @pytest.mark.parametrize(("conflicts", "values"), [("siblings", (b"new", b"old")), ("lww", (b"old",))])
 def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, values: tuple[bytes, ...]) -> None:
-    cluster = Split(conflicts)
+    cluster = PartitionedCluster(conflicts)
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     assert isinstance(cluster.retry(cluster.far[0]), PutResult)
     update(cluster, cluster.near[0])
@@ -227,7 +227,7 @@ def test_a_change_of_conflicts_keeps_the_later_value(before: str, after: str) ->
 
 @always_writable
 def test_a_fallback_does_not_apply_the_retry_over_the_later_writes(conflicts: str) -> None:
-    cluster = Split(conflicts, "fallbacks")
+    cluster = PartitionedCluster(conflicts, "fallbacks")
     cluster.put(cluster.near[0], KEY, b"old", operation=PUT)
     update(cluster, cluster.near[0])
     assert cluster.retry(cluster.near[1]).kind == "unknown"
@@ -248,7 +248,7 @@ def test_a_late_retry_does_not_revive_a_replaced_value_in_another_region() -> No
     assert cluster.values(US, KEY) == [b"new"]
 
 
-def cross_a_second_round(cluster: SlowLinks, line: str, writes: int) -> list[list[bytes]]:
+def race_with_second_round(cluster: SlowLinks, line: str, writes: int) -> list[list[bytes]]:
     """The value of the put `line` is read and replaced while its second round waits. Returns what each node reads."""
     (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
     cluster.held = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
@@ -269,7 +269,7 @@ def cross_a_second_round(cluster: SlowLinks, line: str, writes: int) -> list[lis
 
 @pytest.mark.parametrize("line", PUTS)
 def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None:
-    assert cross_a_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
+    assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
 def test_a_full_list_of_ids_still_has_room_for_a_second_round() -> None:
@@ -277,7 +277,7 @@ def test_a_full_list_of_ids_still_has_room_for_a_second_round() -> None:
     for operation in range(1, WRITES):
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
     cluster.world.run(100)
-    assert cross_a_second_round(cluster, PUTS[0], 1) == [[b"new"]] * 4
+    assert race_with_second_round(cluster, PUTS[0], 1) == [[b"new"]] * 4
 
 
 @pytest.mark.parametrize("line", PUTS)
@@ -297,7 +297,7 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
 
 
 def test_a_write_that_loses_by_time_keeps_its_operation_ids() -> None:
-    cluster = Split("lww")
+    cluster = PartitionedCluster("lww")
     near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
     cluster.part(alone)
     cluster.put(near, KEY, b"old", operation=PUT)
@@ -311,7 +311,7 @@ def test_a_write_that_loses_by_time_keeps_its_operation_ids() -> None:
 
 
 def test_increments_on_a_retried_key_do_not_repeat_the_retry_check() -> None:
-    cluster = Split("lww")
+    cluster = PartitionedCluster("lww")
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
     update(cluster, cluster.near[0])
@@ -332,7 +332,7 @@ def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> No
 
 @pytest.mark.slow
 def test_replaced_operations_are_remembered_while_a_hint_holds_the_retry() -> None:
-    cluster = Split("siblings", "fallbacks")
+    cluster = PartitionedCluster("siblings", "fallbacks")
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.put_on_both_sides()
     update(cluster, cluster.near[0])
@@ -358,7 +358,7 @@ def test_replaced_operations_are_remembered_through_a_long_partition_and_dropped
 # --- Random partitions, retries and long chains of updates.
 
 
-class History(Split):
+class RandomHistory(PartitionedCluster):
     def __init__(self, seed: int, conflicts: str, blind: bool) -> None:
         super().__init__(conflicts)
         self.rng, self.blind = random.Random(seed), blind
@@ -454,5 +454,5 @@ class History(Split):
 @pytest.mark.parametrize("blind", [False, True])
 @always_writable
 def test_no_random_history_revives_or_loses_a_value(conflicts: str, blind: bool, seed: int) -> None:
-    history = History(seed, conflicts, blind)
+    history = RandomHistory(seed, conflicts, blind)
     assert not history.faults(7 if seed < 12 else 12), history.log

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.values.elements.changes import NOT_CONTINUED
-from tests.guarantees.support.commands import EVERY_TYPE, always_writable, every_kind, large
+from tests.guarantees.support.commands import EVERY_TYPE, always_writable, collection_json, every_kind
 from tests.guarantees.support.importing import Calls, ImportCluster, in_parts
 from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
 
@@ -20,8 +20,10 @@ RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT
 def begin(cluster: RedisCluster, key: str, members: int = 200, options: str = "", kind: str = "set") -> tuple[str, str]:
     """Write the first part. Returns the command for the second, without and with the context."""
     media_type = SET.replace("set", kind)
-    context = cluster.call(cluster.first, f"KV.PUT {key} {large(kind, 0, members)} TYPE {media_type} {options}")
-    part = f"KV.PUTPART {key} {members} {media_type} {large(kind, members, 2 * members)}"
+    context = cluster.call(
+        cluster.first, f"KV.PUT {key} {collection_json(kind, 0, members)} TYPE {media_type} {options}"
+    )
+    part = f"KV.PUTPART {key} {members} {media_type} {collection_json(kind, members, 2 * members)}"
     return part, f"{part} CTX {context.decode()}"
 
 
@@ -166,5 +168,5 @@ def test_a_resumed_import_does_not_continue_a_larger_new_collection(tmp_path, mo
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     body = in_parts(0, 34)
     cluster.interrupt(body, 32, 0)
-    cluster.do(f"KV.PUT c:k {large('set', 0, 4_000)} TYPE {SET}")
+    cluster.do(f"KV.PUT c:k {collection_json('set', 0, 4_000)} TYPE {SET}")
     assert (cluster.run(body), cluster.do("SCARD c:k")) == (2, 4_000)

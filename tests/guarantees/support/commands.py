@@ -33,14 +33,14 @@ def convert(cluster: RedisCluster, conflicts: str) -> None:
     assert cluster.nodes[cluster.first].view.bucket(b"b").properties.conflicts == conflicts
 
 
-def shown(cluster: RedisCluster, read: str, key: int = 0) -> Any:
+def agreed_reply(cluster: RedisCluster, read: str, key: int = 0) -> Any:
     """The reply to `read`, which must be the same through every node."""
     first, *others = [cluster.call(node, on_numbered_key(key, read)) for node in cluster.nodes]
     assert others == [first] * len(others)
     return first
 
 
-def adding(command: str, prefix: str, count: int) -> str:
+def add_members_command(command: str, prefix: str, count: int) -> str:
     """A command that adds `count` members."""
     member = {"SADD": "{}{}", "HSET": "{}{} v", "ZADD": "{1} {0}{1}"}[command]
     return f"{command} @ " + " ".join([member.format(prefix, number) for number in range(count)])
@@ -56,7 +56,7 @@ def call_with_contexts(cluster: Any, node: int, number: int, lines: str) -> Any:
     return reply
 
 
-def values_after_return(cluster: RedisCluster) -> set[tuple[bytes, ...]]:
+def values_after_healing(cluster: RedisCluster) -> set[tuple[bytes, ...]]:
     """Heal the cluster. Returns the different values of `b:{k}` that its nodes then read."""
     cluster.heal()
     cluster.world.run(5_000)
@@ -68,7 +68,7 @@ def read_token(cluster: RedisCluster) -> str:
     return cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
 
 
-def large(kind: str, begin: int, end: int) -> str:
+def collection_json(kind: str, begin: int, end: int) -> str:
     """The JSON of a collection with the members from `begin` to `end`."""
     names = [f"{at + 1}-0" for at in range(begin, end)]
     document = {"entries": [[name, ["f", "v"]] for name in names]} if kind == "stream" else dict.fromkeys(names, 1)

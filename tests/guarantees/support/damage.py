@@ -27,7 +27,7 @@ EVERY_OFFSET = bool(os.environ.get("QUORATE_EVERY_OFFSET"))
 MEMORY = Path("/dev/shm")
 
 
-def quick_folder() -> Iterator[Path]:
+def ram_folder() -> Iterator[Path]:
     """Return an empty folder, in memory if possible. These tests open and sync files thousands of times, and do not
     depend on real durability."""
     with tempfile.TemporaryDirectory(dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as folder:
@@ -39,7 +39,7 @@ def offsets(count: int, tried_max: int) -> range:
     return range(0, count, 1 if EVERY_OFFSET else max(1, -(-count // tried_max)))
 
 
-def damaged(content: bytes, tried_max: int) -> Iterator[tuple[str, bytes]]:
+def damaged_variants(content: bytes, tried_max: int) -> Iterator[tuple[str, bytes]]:
     """Yield (description, damaged content) for a truncation and a flipped bit at each of `offsets`."""
     for offset in offsets(len(content), tried_max):
         yield f"cut at {offset}", content[:offset]
@@ -70,7 +70,7 @@ def files_of(folder: Path) -> dict[str, bytes]:
     }
 
 
-def lay_out(folder: Path, files: dict[str, bytes]) -> Path:
+def write_store_files(folder: Path, files: dict[str, bytes]) -> Path:
     """Make `folder` hold exactly these files, with the matching state in the machine's memory. Returns the folder."""
     folder.mkdir(0o700, exist_ok=True)
     for store in (folder, folder / "store"):
@@ -128,7 +128,7 @@ ONCE_WRITTEN = {b"%d-%d" % (incarnation, number) for incarnation in INCARNATIONS
 STORE_KEYS = {*ONCE_WRITTEN, b"k"}
 
 
-def judge(path: Path) -> tuple[str, OpenReport | None, str]:
+def open_and_read(path: Path) -> tuple[str, OpenReport | None, str]:
     """Open the store at `path` and read all of it. Returns the outcome, its report and its log output."""
     try:
         engine = RocksDbEngine(path, lambda callback: None)
@@ -155,7 +155,7 @@ def _is_whole(engine: RocksDbEngine, space: Space) -> bool:
 
 def check(path: Path, what: str) -> str:
     """Fails if the store lacks writes without reporting it. Returns the outcome."""
-    outcome, report, _ = judge(path)
+    outcome, report, _ = open_and_read(path)
     assert report is None or not report.fresh or report.may_have_lost_writes, f"{what}: not taken for a new store"
     if outcome == "missing":
         assert report is not None and report.may_have_lost_writes, f"{what}: writes are missing, and nobody is told"

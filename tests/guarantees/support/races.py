@@ -25,7 +25,7 @@ State = tuple[str, int] | None
 """The write that suits the key's type, and the number that the key holds."""
 
 
-def applied(state: State, line: str) -> tuple[State, int | str]:
+def apply_command(state: State, line: str) -> tuple[State, int | str]:
     """Return the state and the reply of a single server after a command."""
     if line.startswith(("SET", "KV.PUT")):
         return ("INCR @", int(line.split()[2])), "OK"
@@ -53,7 +53,7 @@ def serial_results(state: State, calls: list[Call]) -> Iterator[State]:
     if not calls:
         yield state
     for call in calls:
-        after, reply = applied(state, call.line)
+        after, reply = apply_command(state, call.line)
         if reply == call.reply and not any(other.ended_ms < call.began_ms for other in calls):
             yield from serial_results(after, [other for other in calls if other is not call])
 

@@ -70,7 +70,7 @@ class TransferCluster(MembershipCluster):
         return [None if (value := self.do(2, "GET", key)) is None else int(value) for key in keys]
 
 
-def named(refusal: Any) -> list[str]:
+def buckets_named_in(refusal: Any) -> list[str]:
     assert isinstance(refusal, Failure) and refusal.kind == "caller", refusal
     assert "--accept-partial-transactions" in refusal.message
     return [name for name in ("b", "c", "locks", "copy") if f"'{name}'" in refusal.message]

@@ -39,7 +39,7 @@ from tests.unit.transaction_cluster import Client, TransactionCluster
 ACCOUNTS = [f"b:{number}" for number in range(24)]
 
 
-def opened(cluster: TransactionCluster, node: int, bucket: str = "b") -> int:
+def open_snapshot(cluster: TransactionCluster, node: int, bucket: str = "b") -> int:
     """Open a snapshot, and retry as `quorate export` does."""
     for _ in range(100):
         number = cluster.client(node).call("KV.SNAPSHOT", bucket, "OPEN")
@@ -61,7 +61,7 @@ def pages(cluster: TransactionCluster, node: int, number: int, bucket: str = "b"
 
 
 def values(cluster: TransactionCluster, node: int, number: int = 0, bucket: str = "b") -> dict[bytes, bytes]:
-    number = number or opened(cluster, node, bucket)
+    number = number or open_snapshot(cluster, node, bucket)
     rows = [row for page in pages(cluster, node, number, bucket) for row in page]
     assert cluster.client(node).call("KV.SNAPSHOT", bucket, "CLOSE", number) == b"OK"
     assert len({key for key, _ in rows}) == len(rows)
@@ -146,7 +146,7 @@ def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
     cluster.begin(1, MembershipChange("join", "n4"))
     taken = []
     while cluster.ring_now().transition is not None:
-        taken.append(opened(cluster, 2))
+        taken.append(open_snapshot(cluster, 2))
         cluster.client(3).multi([("DECRBY", ACCOUNTS[len(taken)], 7), ("INCRBY", ACCOUNTS[0], 7)])
         cluster.world.run(700)
     cluster.world.run(5_000)
@@ -158,7 +158,7 @@ def test_the_primary_key_decides_the_intents_of_a_dead_coordinator(action: int, 
     """The transaction's primary key is in another bucket than the intent."""
     cluster = pair()
     cluster.interrupt(1, action)
-    number = opened(cluster, 2, "c")
+    number = open_snapshot(cluster, 2, "c")
     assert any(pending.intent for pending in cluster.pending())
     cluster.world.run(25_000)
     assert values(cluster, 2, number, "c") == {b"y": b"%d" % (100 + moved)}
@@ -198,7 +198,7 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
         kept[0]()
         cluster.world.run(5)
     migrate(cluster)
-    number = opened(cluster, node)
+    number = open_snapshot(cluster, node)
     before = {key: found[0][0] for page in pages(cluster, node, number) for key, found in page}
     cluster.kill(alone)
     assert values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
@@ -219,7 +219,7 @@ def test_a_snapshot_is_refused_if_a_member_that_has_not_paused_reaches_another()
 
 def test_a_snapshot_needs_a_majority_and_its_own_bucket() -> None:
     cluster = pair()
-    number = opened(cluster, 1)
+    number = open_snapshot(cluster, 1)
     assert "no such snapshot" in str(cluster.client(1).call("KV.SNAPSHOT", "c", "READ", number))
     cluster.kill(2)
     assert values(cluster, 1) == {b"x": b"100", b"y": b"100"}
@@ -250,7 +250,7 @@ def test_a_transaction_pause_ends_if_the_node_that_began_it_dies() -> None:
 @pytest.mark.extended
 def test_snapshots_are_bounded_and_last_only_while_they_are_read() -> None:
     cluster = pair()
-    read, *others = [opened(cluster, 1 + place % 2, "bc"[place % 2]) for place in range(SNAPSHOTS_MAX)]
+    read, *others = [open_snapshot(cluster, 1 + place % 2, "bc"[place % 2]) for place in range(SNAPSHOTS_MAX)]
     cluster.world.run(1_000)
     assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "d", "OPEN"))
     for _ in range(3):
@@ -275,7 +275,7 @@ def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
     client.call("DEL", many.pop())
     names = ["b:paged", "b:hash", "b:counter", "b:lives", many[0]]
     expected = {name[2:].encode(): client.call("KV.GET", name)[1][0] for name in names}
-    numbers = {node: opened(cluster, node) for node in cluster.nodes}
+    numbers = {node: open_snapshot(cluster, node) for node in cluster.nodes}
     client.call("SREM", "b:paged", *range(2_000))
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
     cluster.world.run(10_000)
@@ -293,7 +293,7 @@ def test_snapshots_do_not_renew_the_pause_of_a_dead_backup() -> None:
         cluster.call(node.backup_pause.drain)
         node.backup_pause.freeze()
     for _ in range(2):
-        opened(cluster, 1)
+        open_snapshot(cluster, 1)
         cluster.world.run(BACKUP_PAUSE_LEASE_MS * 0.6)
     assert all(node.backup_pause.lapsed and not node.backup_pause.holds for node in cluster.nodes.values())
 
@@ -332,7 +332,7 @@ def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None
 def test_the_readers_of_one_bucket_leave_snapshots_for_the_others() -> None:
     cluster = pair()
     for place in range(SNAPSHOTS_PER_BUCKET_MAX):
-        opened(cluster, 1 + place % 2)
+        open_snapshot(cluster, 1 + place % 2)
     cluster.world.run(1_000)
     assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "b", "OPEN"))
     assert values(cluster, 3, bucket="c") == {b"y": b"100"}
@@ -340,11 +340,11 @@ def test_the_readers_of_one_bucket_leave_snapshots_for_the_others() -> None:
 
 def test_a_full_disk_releases_its_snapshots_but_can_still_be_exported() -> None:
     cluster = pair()
-    number = opened(cluster, 1)
+    number = open_snapshot(cluster, 1)
     for engine in cluster.engines.values():
         engine.free = 0.001
     cluster.run_until(lambda: all(node.read_only_mode.has_cause(Cause.DISK_FULL) for node in cluster.nodes.values()))
-    later = opened(cluster, 2)
+    later = open_snapshot(cluster, 2)
     cluster.world.run(BACKUP_PAUSE_LEASE_MS)
     assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "READ", number))
     assert values(cluster, 2, later) == {b"x": b"100", b"y": b"100"}
@@ -376,7 +376,7 @@ def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between
     with undecided_at(cluster, alone):
         cluster.client(1).call("SADD", "b:set", "new")
     migrate(cluster)
-    part = ["KV.SNAPSHOT", "b", "PART", opened(cluster, node), "set", ""]
+    part = ["KV.SNAPSHOT", "b", "PART", open_snapshot(cluster, node), "set", ""]
     first = cluster.client(node).call(*part)
     cluster.kill(alone)
     assert first[3] == 2 and cluster.client(node).call(*part) == first

@@ -22,7 +22,7 @@ from quorate.node.node import Node
 from quorate.replica.registers.emptied_note import EMPTIED_KEY
 from quorate.replica.registers.traced_buckets import TRACES_KEY
 from quorate.replica.tombstones.messages import HoldsTreesAsk
-from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
+from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, buckets_named_in
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.register_cluster import lose
@@ -212,7 +212,7 @@ def test_replacing_a_blocked_bucket_cannot_be_rolled_back(bucket: bytes) -> None
     cluster.world.run(SETTLED_MS)
     for name in (bucket, b"b"):
         refusal = step(cluster, "rollback", name)
-        assert "b" in named(refusal) and "quorate bucket prune" in refusal.message
+        assert "b" in buckets_named_in(refusal) and "quorate bucket prune" in refusal.message
     assert read(cluster, credited) is None and warned(cluster) == [1, 3]
     assert not cluster.nodes[1].storage.emptied.affects_live_keys, "backups are complete again"
     assert isinstance(step(cluster, "prune", bucket), Admin)
@@ -265,8 +265,8 @@ def test_a_blocked_bucket_keeps_its_replicas_and_its_kind() -> None:
     cluster, credited = held()
     for node in (1, 2):
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
-            assert "b" in named(change(cluster, b"b", node, **changes))
-    assert "b" in named(change(cluster, DEFAULTS, n="5"))
+            assert "b" in buckets_named_in(change(cluster, b"b", node, **changes))
+    assert "b" in buckets_named_in(change(cluster, DEFAULTS, n="5"))
     free = [(b"b", {"ttl": "60"}), (b"carts", {"n": "5"}), (b"new", {"conflicts": "none"}), (b"locks", {"n": "5"})]
     for bucket, changes in free:
         assert isinstance(change(cluster, bucket, **changes), Admin)

@@ -14,7 +14,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.replica.registers import traced_buckets
 from quorate.values.registers.registers import pending_in
-from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, named
+from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, buckets_named_in
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.register_cluster import cut_off, lose
 from tests.unit.transaction_cluster import Client
@@ -28,7 +28,7 @@ def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(
     cluster.tear(arrives=arrives)
     assert not any(pending_in(body or b"") for key in (b"x", b"y") for body in cluster.bodies(key))
     version = cluster.ring_now().version
-    assert named(cluster.force()) == ["b"]
+    assert buckets_named_in(cluster.force()) == ["b"]
     preview = cluster.call(lambda reply: cluster.nodes[2].preview_force(["n1", "n3", "n5"], reply))
     assert "--delete-bucket=b" in preview.document["blocked"][0]
     assert cluster.ring_now().version == version
@@ -40,7 +40,7 @@ def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(
 def test_a_region_can_return_after_force_was_refused() -> None:
     cluster = TransferCluster()
     cluster.tear()
-    assert named(cluster.force()) == ["b"]
+    assert buckets_named_in(cluster.force()) == ["b"]
     cluster.come_back(*EU)
     assert cluster.balances("b:x", "b:y") == [70, 130]
 
@@ -86,7 +86,7 @@ def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction
     cluster.until_steady()
     cluster.transfer("c:y")
     lose(cluster, EU)
-    assert named(cluster.force()) == ["c"]
+    assert buckets_named_in(cluster.force()) == ["c"]
 
 
 @pytest.mark.slow
@@ -99,7 +99,7 @@ def test_force_names_a_bucket_that_loses_all_replicas_if_former_ones_may_have_so
     set_bucket(cluster, b"b", regions="eu")
     cluster.run_until(lambda: cluster.ring_now().transition is None, "it has moved", step_ms=1)
     lose(cluster, EU)
-    assert named(cluster.force()) == ["b"]
+    assert buckets_named_in(cluster.force()) == ["b"]
     assert isinstance(cluster.force(remedy=Remedy(("b",))), Admin)
     assert cluster.balances("b:x", "b:y") == [None, None]
 
@@ -120,8 +120,8 @@ def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
     cluster = TransferCluster()
     cluster.transfer("c:y")
     lose(cluster, EU)
-    assert named(cluster.force()) == ["b", "c"]
-    assert named(cluster.force(remedy=Remedy(("b",)))) == ["c"]
+    assert buckets_named_in(cluster.force()) == ["b", "c"]
+    assert buckets_named_in(cluster.force(remedy=Remedy(("b",)))) == ["c"]
     assert cluster.nodes[2].view.bucket_epochs.changed == 0
 
 
@@ -129,7 +129,7 @@ def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
 def test_force_is_refused_if_a_region_loses_a_majority_but_not_a_minority() -> None:
     cluster = TransferCluster(3, ("",))
     cluster.tear((1, 3))
-    assert named(cluster.force((1, 3))) == ["b"]
+    assert buckets_named_in(cluster.force((1, 3))) == ["b"]
     cluster.come_back(1)
     assert isinstance(cluster.force((3,)), Admin)
     assert cluster.balances("b:x", "b:y") == [70, 130]
@@ -144,7 +144,7 @@ def test_a_member_with_a_new_disk_counts_as_lost_until_it_is_filled() -> None:
     cluster.join(1)
     cluster.world.run(3_000)
     refusal = cluster.force((3,))
-    assert named(refusal) == ["b"] and "n1: not filled" in refusal.message
+    assert buckets_named_in(refusal) == ["b"] and "n1: not filled" in refusal.message
 
 
 @pytest.mark.slow
@@ -154,7 +154,7 @@ def test_leave_stopped_is_refused_like_force(remedy: Remedy, left: list[int | No
     cluster.tear(eu)
     leave = MembershipChange("leave", region="eu", stopped=True)
     assert "'b'" in cluster.plan(2, leave)["blocked"][0]
-    assert named(cluster.commit(2, leave)) == ["b"]
+    assert buckets_named_in(cluster.commit(2, leave)) == ["b"]
     leave = MembershipChange("leave", region="eu", stopped=True, remedy=remedy)
     assert not cluster.plan(2, leave)["blocked"]
     cluster.begin(2, leave)
@@ -169,7 +169,7 @@ def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
     assert cluster.do(1, "MSET", *[word for index in range(20) for word in (f"b:{index}", 1)]) == b"OK"
     lose(cluster, (3,))
     cluster.wait_to_join(4)
-    assert named(cluster.commit(2, MembershipChange("replace", "n3", by="n4", stopped=True))) == ["b"]
+    assert buckets_named_in(cluster.commit(2, MembershipChange("replace", "n3", by="n4", stopped=True))) == ["b"]
 
 
 @pytest.mark.parametrize("damaged", [False, True])
@@ -181,7 +181,7 @@ def test_transaction_markers_survive_a_delete_and_a_restart(damaged: bool) -> No
     if damaged:
         cluster.engines[2].data[Space.META, traced_buckets.TRACES_KEY] = b"damaged"
     cluster.come_back(2)
-    assert named(cluster.force((1, 3))) == (["b", "c", "locks"] if damaged else ["b"])
+    assert buckets_named_in(cluster.force((1, 3))) == (["b", "c", "locks"] if damaged else ["b"])
 
 
 @pytest.mark.extended
@@ -203,7 +203,7 @@ def test_restored_records_keep_their_transaction_marker() -> None:
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore(backup, reply)), Admin)
     cluster.world.run(500)
     lose(cluster, EU)
-    assert named(cluster.force()) == ["b", "copy"]
+    assert buckets_named_in(cluster.force()) == ["b", "copy"]
 
 
 @pytest.mark.extended
@@ -211,7 +211,7 @@ def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
     cluster = TransferCluster()
     lose(cluster, (*EU, 4))
     refusal = cluster.force()
-    assert named(refusal) == ["b", "c", "locks"] and "n4: not answering" in refusal.message
+    assert buckets_named_in(refusal) == ["b", "c", "locks"] and "n4: not answering" in refusal.message
 
 
 @pytest.mark.extended
@@ -224,7 +224,7 @@ def test_all_buckets_are_named_once_the_limit_of_markers_is_exceeded(monkeypatch
     cluster.transfer("other:y")
     lose(cluster, EU)
     refusal = cluster.force()
-    assert named(refusal) == ["b", "c", "locks"] and "buckets with the defaults" in refusal.message
+    assert buckets_named_in(refusal) == ["b", "c", "locks"] and "buckets with the defaults" in refusal.message
     assert "--delete-bucket" not in refusal.message
 
 
@@ -256,7 +256,7 @@ def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
     cluster.run_until(lambda: not any(node.bootstrap.partitions for node in cluster.nodes.values()), "they are filled")
     lose(cluster, (3,))
     refusal = cluster.force((3,))
-    assert named(refusal) == ["b"] and "n1: not filled" in refusal.message
+    assert buckets_named_in(refusal) == ["b"] and "n1: not filled" in refusal.message
 
 
 @pytest.mark.parametrize("clean", [False, True])

@@ -24,7 +24,7 @@ from quorate_testing.sim.transactions.intents import leftovers
 from quorate_testing.sim.transactions.run import TransactionSimulation
 
 
-class Story:
+class TransferScenario:
     """Two keys with the value 0 and no common replica. Their transaction's coordinator stores neither."""
 
     def __init__(self, sync_transactions: bool = True) -> None:
@@ -129,7 +129,7 @@ def _quiet() -> Iterator[None]:
 @pytest.mark.parametrize("moment", ["committed", "resolving"])
 @pytest.mark.parametrize("loser", ["primary", "other"])
 def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: str, loser: str) -> None:
-    story = Story()
+    story = TransferScenario()
     send_resolution = story.transfer_until(APPLY)
     losing = story.replicas(getattr(story, loser))
     if moment == "resolving":  # Long enough for the coordinator to remove the commit record.
@@ -143,7 +143,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "the mark is due", "the primary commits with another key"])
 def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
-    story = Story()
+    story = TransferScenario()
     for _ in range(3):
         story.ask(lambda: story.table.multi(story.transfer))
     story.pass_ms(100)
@@ -160,7 +160,7 @@ def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
 
 @pytest.mark.slow
 def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced() -> None:
-    story = Story()
+    story = TransferScenario()
     send_commit = story.transfer_until(COMMIT)
     reader = min(story.replicas(story.other))
     story.ask(lambda: story.table.command("SET", story.primary, "0"), reader)
@@ -174,7 +174,7 @@ def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced()
 
 @pytest.mark.slow
 def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failure() -> None:
-    story = Story()
+    story = TransferScenario()
     story.transfer = [("GET", story.other), ("INCR", story.primary)]
     send_commit = story.transfer_until(COMMIT)
     story.black_out(story.replicas(story.other))
@@ -186,7 +186,7 @@ def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failur
 
 @pytest.mark.extended
 def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> None:
-    story = Story()
+    story = TransferScenario()
     first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
     story.cluster.kill(last)
     story.transfer_until(APPLY)
@@ -198,7 +198,7 @@ def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> 
 
 
 def test_writes_of_one_key_wait_for_no_sync() -> None:
-    story = Story()
+    story = TransferScenario()
     story.ask(lambda: story.table.multi(story.transfer))
     story.pass_ms(100)  # The commit record is still there.
     story.stall_syncs()
@@ -211,6 +211,6 @@ def test_writes_of_one_key_wait_for_no_sync() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("sync_transactions", [True, False])
 def test_sync_transactions_false_turns_the_syncs_off(sync_transactions: bool) -> None:
-    story = Story(sync_transactions)
+    story = TransferScenario(sync_transactions)
     story.stall_syncs()
     assert story.succeeds(story.table.multi(story.transfer)) != sync_transactions

@@ -13,7 +13,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import configure
-from tests.guarantees.support.commands import adding, always_writable, convert, shown
+from tests.guarantees.support.commands import add_members_command, agreed_reply, always_writable, convert
 from tests.guarantees.support.links import strict_cluster
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import MembershipCluster
@@ -24,8 +24,8 @@ from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_clust
 
 # Before the read, after it, and the command that shows the key.
 REWRITES = {
-    "large hash": (f"{adding('HSET', 'f', 200)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
-    "hash without totals": (f"{adding('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
+    "large hash": (f"{add_members_command('HSET', 'f', 200)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
+    "hash without totals": (f"{add_members_command('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
     "sketch": ("PFADD @ a b", "PFADD @ c", "PFCOUNT @"),
     "counter that begins again": ("INCRBY @ 5", "DEL @; INCRBY @ 3", "GET @"),
     "rounded score": ("ZADD @ 100 n; ZINCRBY @ 0.1 n", "ZINCRBY @ 0.1 n", "ZSCORE @ n"),
@@ -77,10 +77,10 @@ def rewrite_all_kinds(cluster: RedisCluster, only_last_command: bool = False) ->
 
 def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], but: str = "") -> None:
     for key, (kind, (_, _, read)) in enumerate(REWRITES.items()):
-        before = shown(cluster, read, key)
+        before = agreed_reply(cluster, read, key)
         for node in cluster.nodes if kind != but else ():
             assert str(call(cluster, write.format(contexts[key]), node, key)).startswith("ERR"), kind
-        assert shown(cluster, read, key) == before, kind
+        assert agreed_reply(cluster, read, key) == before, kind
 
 
 @pytest.mark.extended
@@ -112,7 +112,7 @@ def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -
     convert(cluster, conflicts)
     for key, kind in enumerate(REWRITES):
         call(cluster, f"KV.DEL @ CTX {contexts[key]}", cluster.fallback, key)
-        assert shown(cluster, "EXISTS @", key) == 0, kind
+        assert agreed_reply(cluster, "EXISTS @", key) == 0, kind
 
 
 @always_writable
@@ -122,7 +122,7 @@ def test_a_fallback_refuses_a_registers_context(conflicts: str) -> None:
     call(cluster, "DEL @; INCRBY @ 3")
     convert(cluster, conflicts)
     assert str(at_lone_fallback(cluster, f"KV.PUT @ 0 CTX {context} W 1")).startswith("ERR")
-    assert shown(cluster, "GET @") == b"3"
+    assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @pytest.mark.extended
@@ -145,13 +145,13 @@ def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str)
 def test_a_fallback_refuses_a_context_from_before_the_key_was_a_register(conflicts: str, kind: str, fault: str) -> None:
     (before, after, read), cluster = REWRITES[kind], tagged_cluster(f"conflicts={conflicts}")
     context = context_before_register(cluster, conflicts, before, after)
-    value = shown(cluster, read)
+    value = agreed_reply(cluster, read)
     if fault:
         getattr(cluster, fault)(cluster.fallback)
         cluster.come_back(cluster.fallback)
         cluster.world.run(15_000)
     assert str(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1")).startswith("UNAVAILABLE")
-    assert shown(cluster, read) == value
+    assert agreed_reply(cluster, read) == value
 
 
 @pytest.mark.extended
@@ -165,7 +165,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_register(conf
     assert cluster.bodies(b"{k}0")[cluster.second - 1] is None
     assert isinstance(call(cluster, f"KV.PUT @ 5 CTX {context}", cluster.second), Exception)
     cluster.world.run(20_000)
-    assert shown(cluster, "GET @") == b"8"
+    assert agreed_reply(cluster, "GET @") == b"8"
 
 
 def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
@@ -173,7 +173,7 @@ def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
-    assert shown(cluster, "GET @") == b"3"
+    assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @pytest.mark.extended
@@ -186,7 +186,7 @@ def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str)
     context = context_after(cluster, "DEL @; INCRBY @ 20")
     call(cluster, "INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
-    assert shown(cluster, "GET @") == b"3"
+    assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @always_writable
@@ -200,10 +200,10 @@ def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_no
     convert(cluster, "none")
     call(cluster, f"{add.format(4_000)}; {add.format(50_000)}")
     convert(cluster, conflicts)
-    assert shown(cluster, read) == b"54320"
+    assert agreed_reply(cluster, read) == b"54320"
     context = context_after(cluster, "EXISTS @")
     call(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
-    assert shown(cluster, read) == b"600000"
+    assert agreed_reply(cluster, read) == b"600000"
 
 
 @always_writable
@@ -216,7 +216,7 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
     first = context_after(cluster, "HINCRBY @ n 1000")
     call(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
     second = context_after(cluster, "EXISTS @")
-    call(cluster, adding("HSET", "f", members + 1))
+    call(cluster, add_members_command("HSET", "f", members + 1))
     convert(cluster, "none")
     call(cluster, "HSET @ other 1")
     convert(cluster, conflicts)
@@ -224,7 +224,7 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
         call(cluster, f"KV.DEL @ CTX {first}")
     else:
         assert not isinstance(call(cluster, f"HINCRBY @ n 3; KV.DEL @ CTX {second}"), Exception)
-    assert shown(cluster, "HGET @ n") == (b"20" if repeats_reset else b"3")
+    assert agreed_reply(cluster, "HGET @ n") == (b"20" if repeats_reset else b"3")
 
 
 @pytest.mark.extended
@@ -234,7 +234,7 @@ def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
     context = context_after(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
     call(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
-    assert shown(cluster, "GET @") == b"3"
+    assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @always_writable
@@ -242,7 +242,7 @@ def test_a_copied_hyperloglog_sketch_is_not_mistaken_for_the_sketch_of_a_registe
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
-    assert shown(cluster, "PFCOUNT @") == 1
+    assert agreed_reply(cluster, "PFCOUNT @") == 1
 
 
 def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> None:
@@ -260,7 +260,7 @@ def set_conflicts(cluster: MembershipCluster, conflicts: str) -> None:
     configure(cluster, conflicts=conflicts)
 
 
-def put_beside(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:
+def put_sibling(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:
     """Put a value with the empty context, which replaces nothing."""
     assert isinstance(cluster.put(node, b"k", value, context=EMPTY_CONTEXT, **more), PutResult)
 
@@ -274,7 +274,7 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     home, holder = write_replicas[2], fallbacks[0]
     cluster.cut(home, holder)
     cluster.kill(home)
-    put_beside(cluster, write_replicas[0], b"first", w=3)
+    put_sibling(cluster, write_replicas[0], b"first", w=3)
     assert cluster.hints() == {holder: {home: 1}}
     [(stored_key, stored)] = cluster.nodes[holder].storage.hints.page(home, b"", 1)
     cluster.come_back(home)
@@ -284,7 +284,7 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     cluster.cut(home, holder)
     hint = unpack_hint(stored_key, stored)
     cluster.nodes[holder].storage.hints.keep(home, split_hint_key(stored_key)[1], hint.body, hint.flags, 0)
-    put_beside(cluster, write_replicas[0], b"second", w=3)
+    put_sibling(cluster, write_replicas[0], b"second", w=3)
     if here:
         changes = {"n": "5", "r": "3", "w": "3"}
         configure(cluster, **changes)
@@ -306,8 +306,8 @@ def test_a_hint_that_merges_by_the_old_setting_is_caught() -> None:
 def test_a_value_that_lost_to_the_last_write_does_not_return() -> None:
     """The bucket kept siblings, then only the last write, and then siblings again."""
     cluster = strict_cluster(3)
-    put_beside(cluster, 1, b"first")
-    put_beside(cluster, 2, b"second")
+    put_sibling(cluster, 1, b"first")
+    put_sibling(cluster, 2, b"second")
     assert cluster.values(3, b"k") == [b"first", b"second"]
     set_conflicts(cluster, "lww")
     cluster.world.run(3_000)

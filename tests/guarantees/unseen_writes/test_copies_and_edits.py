@@ -16,7 +16,7 @@ from quorate.data.session import Operation, Session
 from quorate.values.elements.elements import HASH
 from tests.guarantees.support.commands import always_writable, code_or_value, every_kind
 from tests.guarantees.support.links import two_regions
-from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
 # --- COPY.
 
@@ -200,7 +200,9 @@ def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
 
 def test_a_copy_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
     cluster = tagged_cluster()
-    apart(cluster, [("HSET @a n 10", "HINCRBY @ n 5", "COPY @a @"), ("SET @a x EX 100", "SET @ mine", "COPY @a @")])
+    write_on_both_sides(
+        cluster, [("HSET @a n 10", "HINCRBY @ n 5", "COPY @a @"), ("SET @a x EX 100", "SET @ mine", "COPY @a @")]
+    )
     assert cluster.call(cluster.first, on_numbered_key(0, "HGET @ n")) == b"15"
     assert {row[0] for row in cluster.call(cluster.first, on_numbered_key(1, "KV.GET @"))[1]} == {b"x", b"mine"}
 

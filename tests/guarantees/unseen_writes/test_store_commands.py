@@ -20,7 +20,7 @@ from tests.guarantees.support.clusters import session_at
 from tests.guarantees.support.commands import always_writable
 from tests.guarantees.support.links import two_regions
 from tests.unit import resp_session
-from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
 SETS = "SADD @ a b c; SADD @d b e"
 SCORES = "ZADD @ 10 m 20 k; ZADD @d 1 m 2 n"
@@ -60,7 +60,7 @@ ORDERED = [
 """The same for writes that conflict unless one coordinator orders them."""
 
 
-def held(cluster: Any, node: int, number: int) -> str:
+def short_members(cluster: Any, node: int, number: int) -> str:
     """The members with a name of one letter."""
     if isinstance(cluster.call(node, on_numbered_key(number, "ZCARD @")), Exception):
         names = cluster.call(node, on_numbered_key(number, "SMEMBERS @"))
@@ -93,7 +93,7 @@ def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more
                 (delay_ms, cluster.first, on_numbered_key(number, write)),
             )
             assert isinstance(race(cluster, *sent)[0], int)
-            if (found := held(cluster, cluster.first, number)) not in right:
+            if (found := short_members(cluster, cluster.first, number)) not in right:
                 wrong.append((store, write, delay_ms, found))
     assert not wrong
 
@@ -120,11 +120,11 @@ def test_store_commands_on_one_key_run_one_after_the_other(
             (8, cluster.second, on_numbered_key(number, one)),
             (number, cluster.fallback, on_numbered_key(number, other)),
         )
-        found.add((*race(cluster, *sent), held(cluster, cluster.first, number)))
+        found.add((*race(cluster, *sent), short_members(cluster, cluster.first, number)))
     assert found == right
 
 
-class Stalled:
+class StalledStoreCommand:
     """Begin a store command at the node `second`. Its first write waits until `resume`."""
 
     def __init__(self, cluster: RedisCluster, line: str) -> None:
@@ -167,42 +167,42 @@ class Stalled:
 def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: str, other: str, right: object) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
-    store = Stalled(cluster, slow)
+    store = StalledStoreCommand(cluster, slow)
     reply = cluster.call(cluster.fallback, on_numbered_key(0, other))
-    assert (reply, store.finish(), held(cluster, cluster.first, 0)) == right
+    assert (reply, store.finish(), short_members(cluster, cluster.first, 0)) == right
 
 
 def test_a_late_replacement_waits_for_the_store_command_that_holds_the_lock() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
-    replacement = Stalled(cluster, "ZUNIONSTORE @ 2 @ @")
-    removal = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    replacement = StalledStoreCommand(cluster, "ZUNIONSTORE @ 2 @ @")
+    removal = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.world.at(50, removal.resume)
-    assert (replacement.finish(), removal.reply(), held(cluster, cluster.first, 0)) == (1, 1, "k=40")
+    assert (replacement.finish(), removal.reply(), short_members(cluster, cluster.first, 0)) == (1, 1, "k=40")
 
 
 def test_a_store_command_keeps_its_lock_during_its_write() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
-    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.world.run(move_locks.HOLD_MS)
     cluster.world.at(1, store.resume)
     (other,) = race(cluster, (3, cluster.first, on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")))
-    assert (store.reply(), other, held(cluster, cluster.first, 0)) == (1, 1, "k=10")
+    assert (store.reply(), other, short_members(cluster, cluster.first, 0)) == (1, 1, "k=10")
 
 
 def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
-    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     assert cluster.call(cluster.fallback, on_numbered_key(0, "wait 1500; ZINCRBY @ 1 k; ZREM @ x; EXPIRE @ 100")) == 1
-    assert (store.finish(), held(cluster, cluster.first, 0)) == (1, "k=21")
+    assert (store.finish(), short_members(cluster, cluster.first, 0)) == (1, "k=21")
 
 
 def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
-    store = Stalled(cluster, "ZDIFFSTORE @ 2 @ @d")
+    store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.part(cluster.first)
     assert cluster.call(cluster.fallback, on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")) == 2
     cluster.heal()
@@ -220,7 +220,7 @@ def test_many_store_commands_on_one_key_all_finish() -> None:
         client.connection.data_received(resp_session.command(*on_numbered_key(0, "ZUNIONSTORE @ 2 @ @d").split()))
     cluster.world.run(5_000)
     assert [client.replies() for client in clients] == [[3]] * 160
-    assert held(cluster, cluster.first, 0) == "k=20 m=170 n=320"
+    assert short_members(cluster, cluster.first, 0) == "k=20 m=170 n=320"
 
 
 @pytest.mark.extended
@@ -252,8 +252,8 @@ def test_a_store_command_that_finds_no_key_keeps_the_ttl_of_a_new_string(ttl_s: 
 @pytest.mark.parametrize("more", [0, 300])
 def test_a_store_command_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
     cluster = tagged_cluster()
-    apart(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
-    found = [(held(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
+    write_on_both_sides(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
+    found = [(short_members(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
     assert [(result, case) for result, case in found if result not in case[3]] == []
 
 
@@ -264,8 +264,8 @@ def test_a_store_command_keeps_the_writes_of_another_region() -> None:
         cluster.call(1, on_numbered_key(number, creation + "; wait 200"))
         race(cluster, (0, 1, on_numbered_key(number, write)), (20, 2, on_numbered_key(number, store)))
         cluster.world.run(600)
-        assert held(cluster, 1, number) == held(cluster, 2, number), (store, write)
-        assert held(cluster, 1, number) in right, (store, write)
+        assert short_members(cluster, 1, number) == short_members(cluster, 2, number), (store, write)
+        assert short_members(cluster, 1, number) in right, (store, write)
 
 
 @pytest.mark.extended
@@ -312,7 +312,9 @@ def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key
                 cluster.second, on_numbered_key(number, store.replace("@", on_numbered_key(target, "@"), 1))
             )
             ttl = cluster.call(cluster.first, on_numbered_key(target, "TTL @"))
-            results.append((str(reply), None if isinstance(reply, Exception) else (held(cluster, 1, target), ttl)))
+            results.append(
+                (str(reply), None if isinstance(reply, Exception) else (short_members(cluster, 1, target), ttl))
+            )
         assert results[0] == results[1], store
 
 
@@ -322,7 +324,7 @@ def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() 
     for number in range(1, 20):
         cluster.call(cluster.first, on_numbered_key(number, f"{SETS}; PEXPIRE @ {number}"))
         reply = cluster.call(cluster.second, on_numbered_key(number, "SUNIONSTORE @ @ @d; wait 50"))
-        found.add((reply, held(cluster, cluster.first, number)))
+        found.add((reply, short_members(cluster, cluster.first, number)))
     assert found == {(2, "b e"), (4, "a b c e")}
 
 
@@ -354,7 +356,7 @@ def test_a_store_command_that_is_too_large_for_one_edit_restarts(
             (number, cluster.first, on_numbered_key(number, "ZINCRBY @ 100 m")),
         )
         assert race(cluster, *sent)[1] == b"110"
-        assert held(cluster, cluster.first, number) == kept
+        assert short_members(cluster, cluster.first, number) == kept
 
 
 @pytest.mark.extended
@@ -409,7 +411,7 @@ def test_zunionstore_applies_its_weight_to_a_key_that_is_written_continuously() 
         cluster.world.run(2)
     cluster.world.run(1_000)
     orders = [f"k=10 m={(10 + before) / 2 + count - before:g}" for before in range(count)]
-    assert replies == [2] and held(cluster, 1, 0) in orders
+    assert replies == [2] and short_members(cluster, 1, 0) in orders
 
 
 def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
@@ -426,7 +428,7 @@ def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
 @pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
 def test_a_store_command_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
     cluster = tagged_cluster("ttl=300")
-    apart(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
+    write_on_both_sides(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
     cluster.world.run(20_000)
     assert cluster.call(cluster.first, on_numbered_key(0, "ZSCORE @ k")) == (b"110" if store == HALVE else b"120")
     assert 200 < cluster.call(cluster.first, on_numbered_key(0, "TTL @")) < 290

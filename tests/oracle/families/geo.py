@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.oracle.comparisons import as_many, in_any_order
+from tests.oracle.comparisons import in_any_order, same_count_and_types
 from tests.oracle.words import one_of
 
 
@@ -64,4 +64,4 @@ ZRANGE {D}1 0 -1
 CONDITIONAL = """
 GEOSEARCHSTORE map map FROMLONLAT longitude latitude BYRADIUS reach unit
 """
-COMPARED = {"GEORADIUS": in_any_order, "GEORADIUS_RO": as_many, "GEORADIUSBYMEMBER_RO": in_any_order}
+COMPARED = {"GEORADIUS": in_any_order, "GEORADIUS_RO": same_count_and_types, "GEORADIUSBYMEMBER_RO": in_any_order}

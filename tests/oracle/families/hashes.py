@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from tests.oracle.comparisons import (
-    about_as_long,
-    about_as_long_ms,
-    as_many,
     each,
     in_any_order,
     pairs_in_any_order,
-    scanned,
+    same_count_and_types,
+    same_scan_result,
+    similar_ttl,
+    similar_ttl_ms,
 )
 from tests.oracle.families import counters
 from tests.oracle.words import one_of
@@ -96,13 +96,13 @@ HSETEX key FNX FXX FIELDS 1 field value
 HSETEX key FIELDS 2 field value field
 """
 COMPARED = {
-    "HTTL": each(about_as_long),
-    "HEXPIRETIME": each(about_as_long),
-    "HPTTL": each(about_as_long_ms),
-    "HPEXPIRETIME": each(about_as_long_ms),
+    "HTTL": each(similar_ttl),
+    "HEXPIRETIME": each(similar_ttl),
+    "HPTTL": each(similar_ttl_ms),
+    "HPEXPIRETIME": each(similar_ttl_ms),
     "HGETALL": pairs_in_any_order,
     "HKEYS": in_any_order,
     "HVALS": in_any_order,
-    "HRANDFIELD": as_many,
-    "HSCAN": scanned,
+    "HRANDFIELD": same_count_and_types,
+    "HSCAN": same_scan_result,
 }

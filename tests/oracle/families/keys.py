@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.oracle.comparisons import about_as_long, about_as_long_ms, in_any_order, of_one_type, scanned
+from tests.oracle.comparisons import in_any_order, same_scan_result, same_type, similar_ttl, similar_ttl_ms
 from tests.oracle.words import one_of
 
 COMMANDS = """
@@ -71,12 +71,12 @@ WORDS = {
 }
 COMPARED = {
     "KEYS": in_any_order,
-    "RANDOMKEY": of_one_type,
-    "DUMP": of_one_type,
-    "OBJECT": of_one_type,
-    "TTL": about_as_long,
-    "EXPIRETIME": about_as_long,
-    "PTTL": about_as_long_ms,
-    "PEXPIRETIME": about_as_long_ms,
-    "SCAN": scanned,
+    "RANDOMKEY": same_type,
+    "DUMP": same_type,
+    "OBJECT": same_type,
+    "TTL": similar_ttl,
+    "EXPIRETIME": similar_ttl,
+    "PTTL": similar_ttl_ms,
+    "PEXPIRETIME": similar_ttl_ms,
+    "SCAN": same_scan_result,
 }

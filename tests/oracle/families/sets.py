@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.oracle.comparisons import as_many, in_any_order, scanned
+from tests.oracle.comparisons import in_any_order, same_count_and_types, same_scan_result
 from tests.oracle.words import one_of
 
 WORDS = {"member": one_of("", "a", "b", "c", "d", "1", "2", b"\xff\x00\r\n"), "cursor_junk": one_of("x", "1.5")}
@@ -60,9 +60,9 @@ SSCAN key cursor_junk
 COMPARED = {
     "SMEMBERS": in_any_order,
     "SPOP": in_any_order,
-    "SRANDMEMBER": as_many,
+    "SRANDMEMBER": same_count_and_types,
     "SINTER": in_any_order,
     "SUNION": in_any_order,
     "SDIFF": in_any_order,
-    "SSCAN": scanned,
+    "SSCAN": same_scan_result,
 }

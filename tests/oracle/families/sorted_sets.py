@@ -6,7 +6,7 @@ is 0 in Quorate.
 
 from __future__ import annotations
 
-from tests.oracle.comparisons import as_many, scanned
+from tests.oracle.comparisons import same_count_and_types, same_scan_result
 from tests.oracle.words import one_of
 
 WORDS = {
@@ -160,4 +160,4 @@ ZREMRANGEBYLEX flat place place
 ZREMRANGEBYLEX flat noplace place
 DEL flat
 """
-COMPARED = {"ZRANDMEMBER": as_many, "ZSCAN": scanned}
+COMPARED = {"ZRANDMEMBER": same_count_and_types, "ZSCAN": same_scan_result}

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 
-from tests.releases.contents.subject import Subject
+from tests.releases.contents.subject import StoredFeature
 from tests.releases.installed import CURRENT
 from tests.settled import eventually
 
 
-class ChangedBuckets(Subject):
+class ChangedBuckets(StoredFeature):
     level = 2
 
     def store(self, nodes, release):
@@ -33,7 +33,7 @@ class ChangedBuckets(Subject):
             assert not db.set("converted:key", "other", nx=True)
 
 
-class Index(Subject):
+class Index(StoredFeature):
     level = 2
 
     def store(self, nodes, release):
@@ -46,7 +46,7 @@ class Index(Subject):
         eventually("the index finds the key", lambda: "ann" in nodes.attempt(CURRENT, *query, node=node).stdout)
 
 
-class Transaction(Subject):
+class Transaction(StoredFeature):
     level = 2
 
     def store(self, nodes, release):

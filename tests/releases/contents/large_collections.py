@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.releases.application import DAY_S
-from tests.releases.contents.subject import KINDS, Subject
+from tests.releases.contents.subject import KINDS, StoredFeature
 from tests.releases.deployment import Deployment
 from tests.releases.installed import Release
 
@@ -19,7 +19,7 @@ RESET = DELETED, THINNED, RENEWED = ("types:{m}deleted", "types:{m}thinned", "ty
 BUSY_MEMBERS, CHANGED = 200, 20
 
 
-class Pages(Subject):
+class Pages(StoredFeature):
     level = 2
 
     def store(self, nodes, release):
@@ -53,7 +53,7 @@ class Pages(Subject):
             assert db.xack("locks:events", "workers", "1-0") == 1
 
 
-class ObservedResets(Subject):
+class ObservedResets(StoredFeature):
     level = 9
 
     def store(self, nodes, release):
@@ -78,7 +78,7 @@ class ObservedResets(Subject):
             assert [db.hincrby(key, COUNTERS[1], 1) for key in RESET] == [1, 1, 6]
 
 
-class PageLogs(Subject):
+class PageLogs(StoredFeature):
     level = 9
     _rounds = 0
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from tests.releases.application import DAY_S
-from tests.releases.contents.subject import Subject
+from tests.releases.contents.subject import StoredFeature
 
 LONG_MEMBER = b"m" * 70_000
 
 
-class PinnedBucket(Subject):
+class PinnedBucket(StoredFeature):
     level = 10
 
     def store(self, nodes, release):

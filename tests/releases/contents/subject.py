@@ -11,7 +11,7 @@ KINDS = ("types", "locks")
 """An always-writable bucket and a `conflicts=none` bucket."""
 
 
-class Subject:
+class StoredFeature:
     """The stored forms of one feature."""
 
     level: int

@@ -7,7 +7,7 @@ from contextlib import closing
 import boto3
 import botocore.config
 
-from tests.releases.contents.subject import Subject
+from tests.releases.contents.subject import StoredFeature
 from tests.releases.deployment import Deployment
 
 ITEM = {"id": {"S": "a"}, "day": {"N": "7"}, "total": {"N": "19.9"}, "tags": {"SS": ["new"]}}
@@ -15,7 +15,7 @@ KEY = {name: ITEM[name] for name in ("id", "day")}
 COUNTED = KEY | {"id": {"S": "counted"}}
 
 
-class Table(Subject):
+class Table(StoredFeature):
     level = 2
 
     def store(self, nodes, release):
@@ -41,7 +41,7 @@ class Table(Subject):
             assert dynamodb.delete_item(TableName="orders", Key=KEY, ReturnValues="ALL_OLD")["Attributes"] == ITEM
 
 
-class RetriedUpdates(Subject):
+class RetriedUpdates(StoredFeature):
     """Needs the `Table`."""
 
     level = 9

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from tests.releases.application import DAY_S
-from tests.releases.contents.subject import Subject
+from tests.releases.contents.subject import StoredFeature
 
 KEYS = 12
 """Enough keys for n1 to grant some of their leases."""
 
 
-class Edits(Subject):
+class Edits(StoredFeature):
     level = 9
 
     def store(self, nodes, release):
@@ -32,7 +32,7 @@ class Edits(Subject):
             assert db.ttl("types:log") == -1
 
 
-class Pops(Subject):
+class Pops(StoredFeature):
     level = 9
 
     def store(self, nodes, release):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 
-def harm(file: Path, how: str, place: float = 0.5) -> None:
+def damage_file(file: Path, how: str, place: float = 0.5) -> None:
     content = bytearray(file.read_bytes())
     at = int(len(content) * place)
     content[at] ^= 1

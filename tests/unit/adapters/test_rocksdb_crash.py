@@ -46,7 +46,7 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made.close()
 
 
-def opened(path: Path, loop: asyncio.AbstractEventLoop) -> RocksDbEngine:
+def open_engine(path: Path, loop: asyncio.AbstractEventLoop) -> RocksDbEngine:
     return RocksDbEngine(path, loop.call_soon_threadsafe)
 
 
@@ -80,12 +80,12 @@ def pretend_reboot(path: Path) -> None:
 @pytest.mark.extended
 def test_a_killed_process_loses_nothing_that_was_written(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     assert write_and_be_killed(tmp_path / "n1") == "True"
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(fresh=False, clean=False, may_have_lost_writes=False)
     for space in Space:
         assert len(list(engine.scan(space, b"", END))) == BATCHES
     engine.close()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
     again.close()
 
@@ -94,17 +94,17 @@ def test_a_killed_process_loses_nothing_that_was_written(tmp_path: Path, loop: a
 def test_an_unclean_stop_of_the_machine_may_have_lost_writes(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
     engine.close()
 
 
 def test_a_reboot_after_a_clean_stop_loses_nothing(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
     pretend_reboot(tmp_path / "n1")
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, True, may_have_lost_writes=False, witness=Witness.SILENT)
     again.close()
 
@@ -115,10 +115,10 @@ def test_without_shared_memory_an_unclean_stop_is_treated_as_suspect(
 ) -> None:
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
     monkeypatch.setitem(sys.modules, "_posixshmem", None)
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     abandon(engine)
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
     again.close()
 
@@ -130,11 +130,11 @@ def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
     """POSIX shared memory replaces /dev/shm on macOS."""
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
     store, snapshot = tmp_path / "n1", tmp_path / "snapshot"
-    engine = opened(store, loop)
+    engine = open_engine(store, loop)
     engine.write([(Space.DATA, b"k", b"old")])
     abandon(engine)
 
-    engine = opened(store, loop)
+    engine = open_engine(store, loop)
     assert engine.report == OpenReport(False, False, may_have_lost_writes=False, witness=Witness.AGREES)
     copy_at_rest(store, snapshot)
     engine.write([(Space.DATA, b"k", b"new")])
@@ -142,7 +142,7 @@ def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
     shutil.rmtree(store)
     snapshot.rename(store)
 
-    engine = opened(store, loop)
+    engine = open_engine(store, loop)
     assert engine.report.witness == Witness.DISAGREES
     engine.close()
     remove_memory_file(high_water_mark_file(store))
@@ -156,12 +156,12 @@ def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
     """A node that stops, even cleanly, before it has acted on the report gets the report again."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
-    opened(tmp_path / "n1", loop).close()
-    engine = opened(tmp_path / "n1", loop)
+    open_engine(tmp_path / "n1", loop).close()
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(False, True, may_have_lost_writes=True, witness=Witness.SILENT)
     sync(engine, loop)
     engine.close()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
     again.close()
 
@@ -179,7 +179,7 @@ def test_a_torn_log_gives_a_prefix_of_the_writes(tmp_path: Path, loop: asyncio.A
     else:
         content[len(content) // 2 if damage == "flip" else -1] ^= 0x10
     log.write_bytes(content)
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     assert not engine.report.clean
     assert engine.report.may_have_lost_writes
     found = [list(engine.scan(space, b"", END)) for space in Space]
@@ -193,25 +193,25 @@ def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     """An old directory with a current marker is detected by its sequence number."""
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
     marker = (tmp_path / "n1" / marker_module.MARKER_NAME).read_bytes()
     for file in sorted((tmp_path / "n1" / "rocksdb").iterdir()):
         file.unlink()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(True, True, may_have_lost_writes=True, witness=Witness.DISAGREES)
     again.close()
     assert (tmp_path / "n1" / marker_module.MARKER_NAME).read_bytes() != marker
 
 
 def test_a_store_that_never_held_anything_stays_fresh(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    opened(tmp_path / "n1", loop).close()
-    engine = opened(tmp_path / "n1", loop)
+    open_engine(tmp_path / "n1", loop).close()
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
     engine.write([(Space.META, b"k", b"v")])
     engine.close()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert not again.report.fresh
     again.close()
 
@@ -219,7 +219,7 @@ def test_a_store_that_never_held_anything_stays_fresh(tmp_path: Path, loop: asyn
 def test_the_marker_file_and_shared_memory_name_the_same_incarnation(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     marker = read_marker(tmp_path / "n1")
     assert marker is not None
     assert marker.state == "open"
@@ -231,12 +231,12 @@ def test_the_marker_file_and_shared_memory_name_the_same_incarnation(
 # --- copies ---
 
 
-def copied(path: Path, name: str = "copy") -> Path:
+def copy_store(path: Path, name: str = "copy") -> Path:
     """A copy of a store's directory, as it is at this moment."""
     return copy_at_rest(path, path.with_name(name))
 
 
-def put_back(path: Path, copy: Path) -> None:
+def restore_copy(path: Path, copy: Path) -> None:
     shutil.rmtree(path)
     copy.rename(path)
 
@@ -246,17 +246,17 @@ def test_a_copy_of_a_store_in_use_may_have_lost_writes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, how: str
 ) -> None:
     """The copy's files are intact and consistent with each other."""
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     sync(engine, loop)
-    copy = copied(tmp_path / "n1")
+    copy = copy_store(tmp_path / "n1")
     engine.write([(Space.DATA, b"k", b"2")])
     abandon(engine)
     witness, path = Witness.SILENT, copy
     if how == "put back":
         witness, path = Witness.DISAGREES, tmp_path / "n1"
-        put_back(path, copy)
-    again = opened(path, loop)
+        restore_copy(path, copy)
+    again = open_engine(path, loop)
     assert again.get(Space.DATA, b"k") == b"1"
     assert again.report == OpenReport(False, False, may_have_lost_writes=True, witness=witness)
     again.close()
@@ -265,17 +265,17 @@ def test_a_copy_of_a_store_in_use_may_have_lost_writes(
 def test_a_copy_of_a_closed_store_is_detected_where_the_original_has_run_since(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     engine.close()
-    copy = copied(tmp_path / "n1")
-    unchanged = copied(tmp_path / "n1", "second")
-    put_back(tmp_path / "n1", unchanged)
-    engine = opened(tmp_path / "n1", loop)
+    copy = copy_store(tmp_path / "n1")
+    unchanged = copy_store(tmp_path / "n1", "second")
+    restore_copy(tmp_path / "n1", unchanged)
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report.witness == Witness.AGREES, "it is where it was, whoever has copied it"
     engine.close()
-    put_back(tmp_path / "n1", copy)
-    again = opened(tmp_path / "n1", loop)
+    restore_copy(tmp_path / "n1", copy)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, True, may_have_lost_writes=False, witness=Witness.DISAGREES)
     again.close()
 
@@ -288,9 +288,9 @@ def test_a_crash_while_opening_the_store_is_not_reported_as_possible_loss(
     write_and_be_killed(tmp_path / "n1")
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
         patched.setattr(high_water_mark.HighWaterMarkFile, "begin", interrupted)
-        opened(tmp_path / "n1", loop)
+        open_engine(tmp_path / "n1", loop)
     gc.collect()
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(False, False, may_have_lost_writes=False)
     engine.close()
 
@@ -303,14 +303,14 @@ def interrupted(*_arguments: object) -> None:
 def test_a_copy_is_detected_even_if_another_store_starts_while_it_is_restored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    opened(tmp_path / "n1", loop).close()
-    copy = copied(tmp_path / "n1")
-    engine = opened(tmp_path / "n1", loop)
+    open_engine(tmp_path / "n1", loop).close()
+    copy = copy_store(tmp_path / "n1")
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     engine.close()
     shutil.rmtree(tmp_path / "n1")
-    opened(tmp_path / "n2", loop).close()
-    again = opened(copy.rename(tmp_path / "n1"), loop)
+    open_engine(tmp_path / "n2", loop).close()
+    again = open_engine(copy.rename(tmp_path / "n1"), loop)
     assert again.report.witness == Witness.DISAGREES
     again.close()
 
@@ -324,18 +324,18 @@ def test_markers_of_deleted_stores_are_removed(
     monkeypatch.setattr(high_water_mark, "RECENT_FILES_KEPT", 1)
     stores = [tmp_path / name for name in ("there", "long gone", "just gone")]
     for written_s, store in enumerate(stores):
-        opened(store, loop).close()
+        open_engine(store, loop).close()
         os.utime(high_water_mark_file(store), (written_s, written_s))
     for store in stores[1:]:
         shutil.rmtree(store)
-    opened(tmp_path / "n1", loop).close()
+    open_engine(tmp_path / "n1", loop).close()
     assert [high_water_mark_file(store).exists() for store in stores] == [True, False, True]
 
 
 def test_a_marker_file_of_another_user_is_ignored(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    opened(tmp_path / "n1", loop).close()
+    open_engine(tmp_path / "n1", loop).close()
     assert read_high_water_mark(tmp_path / "n1") is not None
     name = high_water_mark_file(tmp_path / "n1")
     monkeypatch.setattr(high_water_mark, "high_water_mark_file", lambda path: name)
@@ -346,11 +346,11 @@ def test_a_marker_file_of_another_user_is_ignored(
 def test_a_store_declared_as_a_snapshot_opens_as_a_restored_disk(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
-    copy = copied(tmp_path / "n1")
+    copy = copy_store(tmp_path / "n1")
     engine.close()
     marker_module.mark_restored(copy)
-    again = opened(copy, loop)
+    again = open_engine(copy, loop)
     assert (again.report.witness, again.get(Space.DATA, b"k")) == (Witness.DISAGREES, b"v")
     again.close()

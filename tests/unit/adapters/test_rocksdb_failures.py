@@ -47,7 +47,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(mount_point)], check=True)
 
 
-def opened(path: Path, loop: asyncio.AbstractEventLoop, **sizes: int) -> RocksDbEngine:
+def open_engine(path: Path, loop: asyncio.AbstractEventLoop, **sizes: int) -> RocksDbEngine:
     return RocksDbEngine(path, loop.call_soon_threadsafe, **sizes)
 
 
@@ -61,7 +61,7 @@ def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError
 def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
     """The error names ENOSPC, no later write or sync succeeds, and earlier writes are kept."""
     path = small_disk / "n1"
-    engine = opened(path, loop)
+    engine = open_engine(path, loop)
     written = 0
     with pytest.raises(StorageError, match=r"ENOSPC.*free some space") as caught:
         for number in range(10_000):
@@ -74,7 +74,7 @@ def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loo
     assert engine.get(Space.DATA, b"00000") is not None, "reads go on"
     engine.close()
     subprocess.run(["mount", "-o", "remount,size=64m", str(small_disk)], check=True)
-    again = opened(path, loop)
+    again = open_engine(path, loop)
     assert not again.report.clean
     found = [key for key, _ in again.scan(Space.DATA, b"", END)]
     assert found[:written] == [b"%05d" % number for number in range(written)]
@@ -85,7 +85,7 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
     small_disk: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     path = small_disk / "n1"
-    engine = opened(path, loop)
+    engine = open_engine(path, loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
     before = (path / MARKER_NAME).read_bytes()
@@ -94,10 +94,10 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
         while True:
             file.write(bytes(4096))
     with pytest.raises(StartupError, match="ENOSPC"):
-        opened(path, loop)
+        open_engine(path, loop)
     assert (path / MARKER_NAME).read_bytes() == before
     filler.unlink()
-    again = opened(path, loop)
+    again = open_engine(path, loop)
     assert again.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
     assert again.get(Space.DATA, b"k") == b"v"
     again.close()
@@ -105,7 +105,7 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
 
 def test_a_failed_write_is_final_even_if_the_disk_recovers(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     """RocksDB resumes automatically when there is space again. The node must not, until an operator has checked it."""
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
 
     def fail(_batch: WriteBatch) -> None:
         engine._commit = engine._database.write
@@ -118,7 +118,7 @@ def test_a_failed_write_is_final_even_if_the_disk_recovers(tmp_path: Path, loop:
     assert sync(engine, loop) is not None
     assert engine.get(Space.DATA, b"k") is None
     engine.close()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=True)
     again.close()
 
@@ -147,7 +147,7 @@ def test_a_failed_sync_is_final_and_remembered(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A file that failed to sync once may claim success later, which must not be passed on."""
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     disk = FailingOnce(engine._database)
     monkeypatch.setattr(engine, "_database", disk)
@@ -164,17 +164,17 @@ def test_a_failed_sync_is_final_and_remembered(
     assert disk.tries == 1
     del disk
     monkeypatch.undo()
-    again = opened(tmp_path / "n1", loop)
+    again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=False, clean=False, may_have_lost_writes=True)
     again.close()
 
 
 @pytest.mark.slow
 def test_a_directory_in_use_is_refused_with_its_path(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
-    engine = opened(tmp_path / "n1", loop)
+    engine = open_engine(tmp_path / "n1", loop)
     marker = (tmp_path / "n1" / MARKER_NAME).read_bytes()
     with pytest.raises(StartupError, match=r"n1 is in use"):
-        opened(tmp_path / "n1", loop)
+        open_engine(tmp_path / "n1", loop)
     other = (
         "import sys; from pathlib import Path; from quorate.adapters.storage.rocksdb import RocksDbEngine;"
         "RocksDbEngine(Path(sys.argv[1]), lambda callback: None)"
@@ -192,14 +192,14 @@ def test_a_directory_in_use_is_refused_with_its_path(tmp_path: Path, loop: async
 def test_a_path_that_is_a_file_is_refused(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     (tmp_path / "n1").write_text("not a directory")
     with pytest.raises(StartupError, match=r"ENOTDIR|EEXIST"):
-        opened(tmp_path / "n1", loop)
+        open_engine(tmp_path / "n1", loop)
 
 
 @pytest.mark.slow
 def test_a_damaged_block_is_never_returned(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     """Whatever byte of the table file is flipped, no get and no scan shows a wrong value."""
     path = tmp_path / "n1"
-    engine = opened(path, loop)
+    engine = open_engine(path, loop)
     expected = {b"%03d" % number: os.urandom(200) for number in range(100)}
     engine.write([(Space.DATA, key, value) for key, value in expected.items()])
     engine.close()
@@ -211,7 +211,7 @@ def test_a_damaged_block_is_never_returned(tmp_path: Path, loop: asyncio.Abstrac
         content[position] ^= 0x20
         table.write_bytes(content)
         try:
-            engine = opened(path, loop)
+            engine = open_engine(path, loop)
         except StartupError as error:
             assert "damaged" in str(error)
             continue
@@ -235,19 +235,19 @@ def test_a_database_that_lost_a_file_is_not_opened_as_an_empty_one(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, lost: str
 ) -> None:
     path = tmp_path / "n1"
-    engine = opened(path, loop)
+    engine = open_engine(path, loop)
     engine.write([(Space.DATA, b"k", b"v")])
     engine.close()
     for file in sorted((path / "rocksdb").glob(lost)):
         file.unlink()
     tables = sorted((path / "rocksdb").glob("*.sst"))
     with pytest.raises(StartupError, match="n1"):
-        opened(path, loop)
+        open_engine(path, loop)
     assert sorted((path / "rocksdb").glob("*.sst")) == tables, "nothing was erased"
 
 
 def test_free_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
-    engine = opened(small_disk / "n1", loop)
+    engine = open_engine(small_disk / "n1", loop)
     engine._free_measured = (float("-inf"), 1.0)
     before = engine.free_fraction()
     (small_disk / "filler").write_bytes(bytes(4_000_000))
@@ -258,7 +258,7 @@ def test_free_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.A
 
 
 def test_a_compaction_that_runs_out_of_space_is_reported(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
-    engine = opened(small_disk / "n1", loop)
+    engine = open_engine(small_disk / "n1", loop)
     for _ in range(2):
         engine.write([(Space.DATA, b"%05d" % number, os.urandom(10_000)) for number in range(100)])
         engine.space().flush()

@@ -15,7 +15,7 @@ from quorate.base.errors import StorageError
 BROKEN = StorageError("EIO")
 
 
-class Disk:
+class BlockingDisk:
     """A disk whose `flush` signals that it has begun, and then blocks until the test releases it."""
 
     def __init__(self) -> None:
@@ -30,10 +30,10 @@ class Disk:
             raise self.failure
 
 
-class Bench:
+class LogSyncFixture:
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
-        self.disk = Disk()
+        self.disk = BlockingDisk()
         self.failures: list[StorageError] = []
         self.answers: list[tuple[str, StorageError | None]] = []
         self.syncer = LogSyncer(self.disk.flush, self.failures.append, self.loop.call_soon_threadsafe)
@@ -58,8 +58,8 @@ class Bench:
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
-    made = Bench()
+def bench() -> Iterator[LogSyncFixture]:
+    made = LogSyncFixture()
     yield made
     for _ in range(10):
         made.disk.allowed.release()
@@ -67,7 +67,7 @@ def bench() -> Iterator[Bench]:
     made.loop.close()
 
 
-def test_sync_requests_made_during_a_sync_share_the_next_one(bench: Bench) -> None:
+def test_sync_requests_made_during_a_sync_share_the_next_one(bench: LogSyncFixture) -> None:
     bench.request("first")
     assert bench.disk.begun.acquire(timeout=20)
     for name in "abcdef":
@@ -82,7 +82,7 @@ def test_sync_requests_made_during_a_sync_share_the_next_one(bench: Bench) -> No
     assert bench.syncer.syncs == 2
 
 
-def test_the_first_sync_failure_is_permanent(bench: Bench) -> None:
+def test_the_first_sync_failure_is_permanent(bench: LogSyncFixture) -> None:
     bench.disk.failure = BROKEN
     bench.disk.allowed.release()
     bench.request("a")
@@ -95,7 +95,7 @@ def test_the_first_sync_failure_is_permanent(bench: Bench) -> None:
     assert bench.disk.begun._value == 1, "no second try"
 
 
-def test_a_failed_write_is_reported_before_a_running_sync(bench: Bench) -> None:
+def test_a_failed_write_is_reported_before_a_running_sync(bench: LogSyncFixture) -> None:
     bench.request("a")
     assert bench.disk.begun.acquire(timeout=20)
     bench.syncer.fail(BROKEN)
@@ -106,7 +106,7 @@ def test_a_failed_write_is_reported_before_a_running_sync(bench: Bench) -> None:
     assert bench.failures == [BROKEN]
 
 
-def test_stopping_answers_the_waiting_requests(bench: Bench) -> None:
+def test_stopping_answers_the_waiting_requests(bench: LogSyncFixture) -> None:
     for name in "abc":
         bench.disk.allowed.release()
         bench.request(name)
@@ -115,7 +115,7 @@ def test_stopping_answers_the_waiting_requests(bench: Bench) -> None:
     assert bench.answers == [("a", None), ("b", None), ("c", None)]
 
 
-def test_waiting_requests_are_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_requests_are_bounded(bench: LogSyncFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_sync, "IN_FLIGHT_REQUESTS_MAX", 3)
     for name in "abc":
         bench.request(name)
@@ -129,7 +129,7 @@ def test_waiting_requests_are_bounded(bench: Bench, monkeypatch: pytest.MonkeyPa
     bench.run_until_answered(4)
 
 
-def test_a_closed_loop_ends_the_thread(bench: Bench) -> None:
+def test_a_closed_loop_ends_the_thread(bench: LogSyncFixture) -> None:
     bench.request("a")
     bench.loop.close()
     bench.disk.allowed.release()

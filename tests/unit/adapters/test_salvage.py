@@ -18,9 +18,9 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
 from quorate.base.errors import DamagedBlock, DamagedStore, StorageError
 from quorate.base.ports import Space, Witness
-from tests.guarantees.support.damage import quick_folder
+from tests.guarantees.support.damage import ram_folder
 from tests.live_copies import copy_at_rest
-from tests.unit.adapters.damaged_files import harm
+from tests.unit.adapters.damaged_files import damage_file
 
 KEYS = [b"\0\1key %04d" % number for number in range(600)]
 NOISE = random.Random(1)
@@ -33,15 +33,15 @@ LAYERS: list[dict[bytes, bytes | None]] = [
 LATEST = {key: value for key, value in (LAYERS[0] | LAYERS[1] | LAYERS[2]).items() if value is not None}
 
 
-def opened(path: Path) -> closing[RocksDbEngine]:
+def open_engine(path: Path) -> closing[RocksDbEngine]:
     prepare(path)
     return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_cutting_log))
 
 
 @pytest.fixture(scope="module")
 def original() -> Iterator[Path]:
-    for folder in quick_folder():
-        with opened(folder) as engine:
+    for folder in ram_folder():
+        with open_engine(folder) as engine:
             for layer in LAYERS:
                 engine.write([(Space.DATA, key, value) for key, value in layer.items()])
                 engine._families[Space.DATA].flush()
@@ -51,7 +51,7 @@ def original() -> Iterator[Path]:
 
 @pytest.fixture
 def store(original: Path) -> Iterator[Path]:
-    for folder in quick_folder():
+    for folder in ram_folder():
         yield Path(shutil.copytree(original, folder / "store"))
 
 
@@ -60,7 +60,7 @@ def table(store: Path, layer: int) -> Path:
 
 
 def contents(store: Path) -> dict[bytes, bytes]:
-    with opened(store) as engine:
+    with open_engine(store) as engine:
         assert engine.report.witness == Witness.DISAGREES and engine.report.may_have_lost_writes
         assert (engine.get(Space.META, b"document"), engine.get(Space.HINTS, b"\0\2hint")) == (b"m", b"h")
         engine.purge(Space.DATA)
@@ -72,7 +72,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("layer", [0, 1])
 def test_a_damaged_table_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
-    harm(table(store, layer), how)
+    damage_file(table(store, layer), how)
     _, gaps = salvage(store)
     found = contents(store)
     assert found.items() <= LATEST.items(), "no replaced or deleted value returns"
@@ -87,8 +87,8 @@ def test_a_damaged_table_loses_only_the_keys_that_it_may_have_held(store: Path, 
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("name", ["MANIFEST-*", "CURRENT"])
 def test_a_damaged_list_of_tables_loses_nothing(store: Path, name: str, how: str) -> None:
-    harm(next(store.glob(f"rocksdb/{name}")), how)
-    with pytest.raises(DamagedStore), opened(store):
+    damage_file(next(store.glob(f"rocksdb/{name}")), how)
+    with pytest.raises(DamagedStore), open_engine(store):
         pass
     salvage(store)
     assert contents(store) == LATEST
@@ -97,12 +97,12 @@ def test_a_damaged_list_of_tables_loses_nothing(store: Path, name: str, how: str
 @pytest.mark.extended
 def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None:
     written = {b"\0\2logged %03d" % number: NOISE.randbytes(1_000) for number in range(200)}
-    with opened(store) as engine:
+    with open_engine(store) as engine:
         for key, value in written.items():
             engine.write([(Space.DATA, key, value)])
         killed = copy_at_rest(store, store.with_name("killed"))
-    harm(max(killed.glob("rocksdb/*.log")), "flip", 0.1)
-    with pytest.raises(DamagedStore), opened(killed):
+    damage_file(max(killed.glob("rocksdb/*.log")), "flip", 0.1)
+    with pytest.raises(DamagedStore), open_engine(killed):
         pass
     salvage(killed)
     found = contents(killed)
@@ -111,8 +111,8 @@ def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None
 
 
 def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
-    harm(next(store.glob("rocksdb/MANIFEST-*")), "delete")
-    harm(table(store, 1), "flip")
+    damage_file(next(store.glob("rocksdb/MANIFEST-*")), "delete")
+    damage_file(table(store, 1), "flip")
     before = sorted(store.rglob("*"))
     with pytest.raises(StorageError):
         salvage(store)
@@ -131,8 +131,8 @@ def test_a_start_finishes_an_interrupted_swap(store: Path, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("by", ["get", "scan"])
 def test_the_engine_records_damage_found_by_a_read(store: Path, by: str) -> None:
-    harm(table(store, 0), "flip")
-    with opened(store) as engine:
+    damage_file(table(store, 0), "flip")
+    with open_engine(store) as engine:
         assert not engine.damage
         with pytest.raises(DamagedBlock):
             list(engine.scan(Space.DATA, b"", END) if by == "scan" else (engine.get(Space.DATA, key) for key in KEYS))
@@ -140,8 +140,8 @@ def test_the_engine_records_damage_found_by_a_read(store: Path, by: str) -> None
 
 
 def test_the_engine_records_damage_found_by_a_compaction(store: Path) -> None:
-    harm(table(store, 0), "flip")
-    with opened(store) as engine:
+    damage_file(table(store, 0), "flip")
+    with open_engine(store) as engine:
         with pytest.raises(StorageError):
             engine.purge(Space.DATA)
         with pytest.raises(StorageError):
@@ -151,14 +151,14 @@ def test_the_engine_records_damage_found_by_a_compaction(store: Path) -> None:
 
 def test_files_deleted_under_a_running_engine_are_detected(store: Path) -> None:
     database = store / "rocksdb"
-    with opened(store) as engine:
+    with open_engine(store) as engine:
         assert dict(engine.scan(Space.DATA, b"", END)) == LATEST
         assert broken_files(database, engine.tables()) == []
         deleted, cut = table(store, 0), table(store, 1)
         content = deleted.read_bytes()
-        harm(deleted, "delete")
-        harm(cut, "cut")
-        harm(database / "CURRENT", "delete")
+        damage_file(deleted, "delete")
+        damage_file(cut, "cut")
+        damage_file(database / "CURRENT", "delete")
         assert set(broken_files(database, engine.tables())) == {deleted.name, cut.name, "CURRENT"}
         assert not put_back(cut)
         if deleted_open_file(deleted) is not None:

@@ -9,7 +9,7 @@ from quorate.base.traffic import GROWN_MAX, LARGE_PUT_BYTES, PERIODS, SAMPLES_WA
 REQUESTS = 50_000
 
 
-def period(traffic: Traffic, number: int, hot_every: int) -> int:
+def run_five_seconds(traffic: Traffic, number: int, hot_every: int) -> int:
     """Five seconds of requests; returns how many were sampled."""
     samples = 0
     for request in range(REQUESTS):
@@ -25,14 +25,14 @@ def period(traffic: Traffic, number: int, hot_every: int) -> int:
 @pytest.mark.parametrize("hot_every", [2, 10, 25])
 def test_sampling_finds_a_hot_key_in_a_periodic_access_pattern(hot_every: int) -> None:
     traffic = Traffic(0.0)
-    samples = [period(traffic, number, hot_every) for number in range(4)]
+    samples = [run_five_seconds(traffic, number, hot_every) for number in range(4)]
     assert max(samples[1:]) < 2 * SAMPLES_WANTED
     assert traffic.hottest(20_000.0)[0] == (b"b", b"hot", pytest.approx(REQUESTS / 5 / hot_every, rel=0.35), 0)
 
 
 def test_a_key_that_is_no_longer_used_is_forgotten() -> None:
     traffic = Traffic(0.0)
-    period(traffic, 0, 2)
+    run_five_seconds(traffic, 0, 2)
     for number in range(PERIODS):
         traffic.end_period(10_000.0 + number)
     assert traffic.hottest(80_000.0) == []

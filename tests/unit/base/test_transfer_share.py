@@ -7,7 +7,7 @@ import pytest
 from quorate.base.admission.transfers import DISK_REST_MS, STEP_COUNTED_MAX_MS, TransferShare
 
 
-def worked(share: TransferShare, step_ms: float, percent: int) -> float:
+def busy_percentage(share: TransferShare, step_ms: float, percent: int) -> float:
     """The percentage of ten seconds in which steps run."""
     now_ms = worked_ms = 0.0
     while now_ms < 10_000:
@@ -22,10 +22,10 @@ def worked(share: TransferShare, step_ms: float, percent: int) -> float:
 @pytest.mark.parametrize("step_ms", [0.1, 1.0, 3.0])
 @pytest.mark.parametrize("percent", [5, 40, 90, 100])
 def test_transfers_are_limited_to_their_share_only_while_there_are_clients(step_ms: float, percent: int) -> None:
-    assert worked(TransferShare(), step_ms, percent) == pytest.approx(100)
+    assert busy_percentage(TransferShare(), step_ms, percent) == pytest.approx(100)
     share = TransferShare()
     share.has_clients = True
-    assert worked(share, step_ms, percent) == pytest.approx(percent, rel=0.02)
+    assert busy_percentage(share, step_ms, percent) == pytest.approx(percent, rel=0.02)
 
 
 def test_a_transfer_does_not_back_off_for_long_after_its_node_was_paused() -> None:
@@ -38,4 +38,4 @@ def test_a_transfer_does_not_back_off_for_long_after_its_node_was_paused() -> No
 def test_transfers_slow_down_while_the_disk_is_behind() -> None:
     share = TransferShare()
     share.disk_is_behind = True
-    assert worked(share, 1.0, 100) == pytest.approx(100 / (1 + DISK_REST_MS), rel=0.02)
+    assert busy_percentage(share, 1.0, 100) == pytest.approx(100 / (1 + DISK_REST_MS), rel=0.02)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import ConditionNotMet, OutcomeUnknown
-from tests.unit.client_fakes import CLOSE, FakeCluster, got, options
+from tests.unit.client_fakes import CLOSE, FakeCluster, get_reply, options
 from tests.unit.client_flavours import connected
 
 NOW_MS = 1_700_000_000_000
@@ -45,7 +45,7 @@ def test_a_retried_conditional_write_fails_if_another_client_was_faster(play) ->
         node.script = lambda arguments: CLOSE if arguments[0] == b"KV.PUT" else None
         with pytest.raises(OutcomeUnknown) as unknown:
             await db.bucket("names").put("k", 1, if_absent=True)
-        taken_by = got("c9", (b"2", "application/json", NOW_MS))
+        taken_by = get_reply("c9", (b"2", "application/json", NOW_MS))
         node.script = lambda arguments: taken_by if arguments[0] == b"KV.PUT" else None
         with pytest.raises(ConditionNotMet) as taken:
             result = await asyncio.to_thread(unknown.value.retry)
@@ -60,7 +60,7 @@ def test_an_update_that_always_loses_the_race_gives_up(play) -> None:
         (node,) = cluster.nodes
         seen: list[int] = []
         node.script = lambda arguments: (
-            got("c9", (b"%d" % len(seen), "application/json", NOW_MS))
+            get_reply("c9", (b"%d" % len(seen), "application/json", NOW_MS))
             if arguments[0] in (b"KV.GET", b"KV.PUT")
             else None
         )
@@ -79,7 +79,7 @@ def test_a_contended_update_may_exceed_the_client_timeout_but_not_its_own(play, 
         (node,) = cluster.nodes
         seen: list[int] = []
         node.script = lambda arguments: (
-            got(f"c{len(seen)}", (b"1", "application/json", NOW_MS))
+            get_reply(f"c{len(seen)}", (b"1", "application/json", NOW_MS))
             if arguments[0] == b"KV.GET" or (arguments[0] == b"KV.PUT" and len(seen) < 28)
             else None
         )

@@ -11,7 +11,7 @@ from quorate.client.calls import asynchronous as asynchronous_calls
 from quorate.client.connections import streams
 from quorate.client.policy.routing import FAR_MS, Node, Router
 from quorate.client.wire.commands import put_command
-from tests.long_lines import LongLines
+from tests.delayed_links import DelayedLinks
 from tests.unit.client.examples import ring_of, router_of
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, options
 from tests.unit.client_flavours import connected
@@ -21,7 +21,7 @@ ROUND_TRIP_MS = 2 * ONE_WAY_MS
 both = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
-def move_away(cluster: FakeCluster, lines: LongLines) -> list[str]:
+def move_away(cluster: FakeCluster, lines: DelayedLinks) -> list[str]:
     """Make clients reach the nodes only over links with a delay. Returns the new addresses."""
     addresses = [lines.to(node.address, ONE_WAY_MS) for node in cluster.nodes]
     members = [
@@ -67,7 +67,7 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
             assert len(silent) == 1
             await in_one_attempt(cluster, bucket, range(3, 5))
 
-    with LongLines() as lines, FakeCluster(3) as cluster:
+    with DelayedLinks() as lines, FakeCluster(3) as cluster:
         asyncio.run(main(cluster, move_away(cluster, lines)))
 
 
@@ -98,7 +98,7 @@ def test_a_distant_node_gets_the_time_that_is_left_after_the_round_trip(flavour:
             limit_ms = int(options(arguments, 3)[b"TIMEOUT"].partition(b"@")[0])
             assert limit_ms <= 1_000 - ROUND_TRIP_MS
 
-    with LongLines() as lines, FakeCluster(1) as cluster:
+    with DelayedLinks() as lines, FakeCluster(1) as cluster:
         asyncio.run(main(cluster, move_away(cluster, lines)))
 
 

@@ -79,7 +79,9 @@ def test_a_forked_client_has_the_same_gateway() -> None:
     assert found.address == "localhost:9"
 
 
-def play(flavour: str, scenario: Callable[[Any, FakeCluster], Any], unreachable: Callable[[FakeCluster], None]) -> None:
+def run_scenario(
+    flavour: str, scenario: Callable[[Any, FakeCluster], Any], unreachable: Callable[[FakeCluster], None]
+) -> None:
     """Run `scenario` with a client that knows the first node, and a ring of the two others."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -97,14 +99,14 @@ def refuse(cluster: FakeCluster) -> None:
     cluster.kill(2)
 
 
-def swallow(cluster: FakeCluster) -> None:
+def never_answer(cluster: FakeCluster) -> None:
     """Never answer, like an address whose packets are dropped."""
     for node in cluster.nodes[1:]:
         node.script = lambda _: HANG
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("unreachable", [refuse, swallow])
+@pytest.mark.parametrize("unreachable", [refuse, never_answer])
 def test_calls_continue_through_the_seed_when_members_are_unreachable(
     flavour: str, unreachable: Callable[[FakeCluster], None]
 ) -> None:
@@ -119,7 +121,7 @@ def test_calls_continue_through_the_seed_when_members_are_unreachable(
         assert seed.connections_made <= 2
         assert not any(node.sent(b"KV.PUT") for node in members)
 
-    play(flavour, scenario, unreachable)
+    run_scenario(flavour, scenario, unreachable)
 
 
 @pytest.mark.slow
@@ -140,4 +142,4 @@ def test_members_that_can_be_reached_again_are_used_directly(flavour: str) -> No
         await bucket.get("k")
         assert len(seed.sent(b"KV.GET")) == asked
 
-    play(flavour, scenario, refuse)
+    run_scenario(flavour, scenario, refuse)

@@ -16,7 +16,7 @@ from quorate.client.wire.protocol import NO_SLOT
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.ring import Ring
 from quorate.metadata.placement.create import claim_regions
-from tests.long_lines import LongLines
+from tests.delayed_links import DelayedLinks
 from tests.unit.client_fakes import HANG, FakeCluster, FakeNode
 from tests.unit.client_flavours import connected
 
@@ -190,7 +190,7 @@ def test_requests_go_to_the_clients_own_region_whichever_seed_answers(flavour: s
             await bucket.get("k")
             assert gets(far) == before, "the own region is back"
 
-    with LongLines() as lines, FakeCluster(9) as cluster:
+    with DelayedLinks() as lines, FakeCluster(9) as cluster:
         far = [lines.to(node.address, 40) for node in cluster.nodes[3:]]
         cluster.ring = regional_ring([*(node.address for node in cluster.nodes[:3]), *far])
         asyncio.run(main(cluster, far[:3]))

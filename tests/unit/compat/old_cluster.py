@@ -23,7 +23,7 @@ from quorate.values.registers.registers import decode_register, encode_register
 LEDGER = (Space.META, LEDGER_KEY)
 
 
-def lowered(value, level):
+def ring_at_level(value, level):
     """The ring `value` as a cluster of this level would have it."""
     metadata = replace(of_value(value), raised_level=msgspec.UNSET if level == 1 else level)
     past = [] if level == MIGRATING_LEVEL else [digest ^ 1 for digest in metadata.past]
@@ -50,15 +50,15 @@ def stop_at(cluster, level):
     stop_all(cluster)
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
-        accepted = state.accepted and replace(state.accepted, value=lowered(state.accepted.value, level))
-        store(cluster, number, replace(state, ring=lowered(state.ring, level), accepted=accepted))
+        accepted = state.accepted and replace(state.accepted, value=ring_at_level(state.accepted.value, level))
+        store(cluster, number, replace(state, ring=ring_at_level(state.ring, level), accepted=accepted))
         data = cluster.engines[number].data
         for space, key in list(data):
             if space == Space.META and key.startswith(TAILS_PREFIX):
                 del data[space, key]
             elif space == Space.DATA:
                 data[space, key] = with_per_key_ballot(key, data[space, key])
-    cluster.founding = migrated_ring(lowered(cluster.founding, level))
+    cluster.founding = migrated_ring(ring_at_level(cluster.founding, level))
 
 
 def with_per_key_ballot(key, stored):

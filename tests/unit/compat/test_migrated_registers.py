@@ -11,7 +11,16 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import KeysRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
-from tests.unit.compat.old_cluster import boot, ledger_of, lowered, migrate, stop_all, stop_at, store, undecided_at
+from tests.unit.compat.old_cluster import (
+    boot,
+    ledger_of,
+    migrate,
+    ring_at_level,
+    stop_all,
+    stop_at,
+    store,
+    undecided_at,
+)
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEYS = [b"k%d" % number for number in range(10)]
@@ -45,7 +54,7 @@ def test_overwrites_would_vanish_without_a_new_ring_version():
     cluster = stopped()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
-        store(cluster, number, replace(state, ring=lowered(state.ring, FEATURE_LEVEL_MIN)))
+        store(cluster, number, replace(state, ring=ring_at_level(state.ring, FEATURE_LEVEL_MIN)))
     migrate(cluster)
     assert values_after_overwrites(cluster) == {b"old"}
 

@@ -22,7 +22,7 @@ from quorate.metadata.placement.stages import begin, next_stage
 from quorate.storage.documents import sealed
 from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.compat import format_1
-from tests.unit.compat.old_cluster import boot, ledger_of, lowered, migrate, stop_at, store
+from tests.unit.compat.old_cluster import boot, ledger_of, migrate, ring_at_level, stop_at, store
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
@@ -83,7 +83,7 @@ def test_a_member_that_missed_the_level_raise_sees_no_fork():
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     configure(cluster, b"b", ttl="5")
     cluster.kill(3)
-    store(cluster, 3, replace(ledger_of(cluster, 3), ring=lowered(ledger_of(cluster, 3).ring, 2)))
+    store(cluster, 3, replace(ledger_of(cluster, 3), ring=ring_at_level(ledger_of(cluster, 3).ring, 2)))
     configure(cluster, b"b", ttl="default")
     boot(cluster, 3)
     cluster.world.run(5_000)

@@ -31,7 +31,7 @@ def race(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[Any]:
     return [session.replies()[0] for session in sessions]
 
 
-def interrupted(cluster: RedisCluster, move: str, before: int, meanwhile: str) -> Any:
+def reply_when_interrupted(cluster: RedisCluster, move: str, before: int, meanwhile: str) -> Any:
     """The reply to `move`, whose requests with the action `before` wait until the commands `meanwhile` are done."""
     node, held = cluster.nodes[1], []
 
@@ -92,7 +92,7 @@ def test_a_rename_removes_only_what_it_has_read(
     cluster: RedisCluster, write: str, meanwhile: str, read: str, left: Any
 ) -> None:
     cluster.call(1, write)
-    assert interrupted(cluster, "RENAME b:k b:new", REMOVE_SEEN, meanwhile) == b"OK"
+    assert reply_when_interrupted(cluster, "RENAME b:k b:new", REMOVE_SEEN, meanwhile) == b"OK"
     assert cluster.call(3, read) == left
 
 
@@ -101,7 +101,7 @@ def test_a_rename_removes_only_what_it_has_read(
 def test_a_move_that_stalls_loses_only_its_lock(cluster: RedisCluster, before: int) -> None:
     cluster.call(1, "SADD b:k m")
     meanwhile = f"wait {move_locks.HOLD_MS}; SMOVE b:new b:k m"
-    assert str(interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")
+    assert str(reply_when_interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")
     assert cluster.call(3, "SMEMBERS b:k") == [b"m"]
 
 
@@ -131,14 +131,14 @@ def test_a_value_moves_between_kinds_of_buckets() -> None:
 @pytest.mark.parametrize("store", ["SINTERSTORE b:k b:k b:other", "SDIFFSTORE b:k b:k b:other"])
 def test_a_store_command_interrupted_by_a_bucket_conversion_can_be_repeated(cluster: RedisCluster, store: str) -> None:
     cluster.call(1, "SADD b:k a b; SADD b:other b")
-    refusal = interrupted(cluster, store, REMOVE, "KV.BUCKET b conflicts=none")
+    refusal = reply_when_interrupted(cluster, store, REMOVE, "KV.BUCKET b conflicts=none")
     assert str(refusal).startswith("UNAVAILABLE")
     assert [cluster.call(1, line) for line in ("SCARD b:k", store)] == [2, 1]
 
 
 def test_a_move_interrupted_by_a_bucket_conversion_has_an_unknown_outcome(cluster: RedisCluster) -> None:
     cluster.call(1, "SADD b:k a")
-    assert str(interrupted(cluster, "SMOVE b:k b:new a", REMOVE_SEEN, "KV.BUCKET b conflicts=none")).startswith(
-        "UNKNOWN"
-    )
+    assert str(
+        reply_when_interrupted(cluster, "SMOVE b:k b:new a", REMOVE_SEEN, "KV.BUCKET b conflicts=none")
+    ).startswith("UNKNOWN")
     assert cluster.call(1, "SMEMBERS b:new") == [b"a"]

@@ -119,7 +119,7 @@ def lines(text: str) -> list[str]:
     return [line.strip() for line in text.strip().replace("\n", ";").split(";")]
 
 
-class Stocked(TableCluster):
+class FilledCluster(TableCluster):
     """One node whose bucket b has `keys` keys of each kind, and a large collection of each type."""
 
     def __init__(self, conflicts: Any, keys: int) -> None:
@@ -193,7 +193,7 @@ class Stocked(TableCluster):
         finally:
             sys.setprofile(None)
 
-    def cost_of(self, read: Callable[[Stocked], object]) -> list[int]:
+    def cost_of(self, read: Callable[[FilledCluster], object]) -> list[int]:
         read(self)  # The first call may import modules.
         with self.counting() as cost:
             read(self)
@@ -216,8 +216,8 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def pair() -> list[Stocked]:
-    return [Stocked("none", keys) for keys in (SMALL, 10 * SMALL)]
+def pair() -> list[FilledCluster]:
+    return [FilledCluster("none", keys) for keys in (SMALL, 10 * SMALL)]
 
 
 def test_the_cost_tests_cover_every_read_command() -> None:
@@ -226,30 +226,30 @@ def test_the_cost_tests_cover_every_read_command() -> None:
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
 
 
-def check_commands(pair: list[Stocked], commands: list[str]) -> None:
+def check_commands(pair: list[FilledCluster], commands: list[str]) -> None:
     assert not grown({line: [one.cost_of(lambda node: node.do(line)) for one in pair] for line in commands})  # noqa: B023
 
 
-def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
+def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
     check_commands(pair, lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS))
 
 
 @pytest.mark.extended
 def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
-    check_commands([Stocked("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
+    check_commands([FilledCluster("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
 
 
-def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[Stocked]) -> None:
+def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[FilledCluster]) -> None:
     for count in (1, 2, 7, 50):
         search = ["GEOSEARCH", "b:g", "FROMLONLAT", 20, 0, "BYRADIUS", 100, "km"]
         every, some = pair[1].redis.call(*search), pair[1].redis.call(*search, "COUNT", count, "ANY")
         assert len(set(some) & set(every)) == len(some) == min(count, len(every))
 
 
-def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
+def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
     costs: dict[str, list[list[int]]] = {name: [] for name in PATHS}
 
-    async def measure(node: Stocked) -> None:
+    async def measure(node: FilledCluster) -> None:
         http = HttpServer(node.nodes[1], node.ports[1], FakeScheduler())
         listener = await asyncio.get_running_loop().create_server(http, "127.0.0.1", 0)
         url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}/v1/buckets/b/"
@@ -269,7 +269,7 @@ def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) ->
     assert not grown(costs)
 
 
-def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[Stocked]) -> None:
+def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
     costs: dict[str, list[list[int]]] = {}
     for node in pair:
         arn = node.add_table()

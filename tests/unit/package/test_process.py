@@ -24,11 +24,11 @@ print(mallinfo2().hblks - before)
 """
 
 
-def mapped(argument: str) -> int:
+def count_fresh_mappings(argument: str) -> int:
     """Return how many of the 256 KiB buffers the C library maps fresh pages for."""
     done = subprocess.run([sys.executable, "-c", PROGRAM, argument], capture_output=True, check=True, text=True)
     return int(done.stdout)
 
 
 def test_buffers_of_tls_connections_reuse_memory() -> None:
-    assert (mapped("as it is"), mapped("settled")) == (1, 0)
+    assert (count_fresh_mappings("as it is"), count_fresh_mappings("settled")) == (1, 0)

@@ -74,7 +74,7 @@ def impure_imports(file: SourceFile) -> list[str]:
     ]
 
 
-def order_breaches(file: SourceFile) -> list[str]:
+def order_violations(file: SourceFile) -> list[str]:
     """Return the places where `file` makes a nondeterministic call, or iterates over a set in its arbitrary order."""
     tree = file.tree()
     breaches = [
@@ -142,7 +142,7 @@ def test_node_code_imports_only_modules_without_side_effects() -> None:
 @pytest.mark.extended
 def test_node_code_has_no_nondeterministic_iteration_order() -> None:
     files = [file for file in source_files("src/quorate") if file.layer in PURE_LAYERS]
-    assert [breach for file in files for breach in order_breaches(file)] == []
+    assert [breach for file in files for breach in order_violations(file)] == []
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_an_impure_import_is_caught(layer: str, text: str) -> None:
     ],
 )
 def test_a_nondeterministic_order_is_caught(text: str) -> None:
-    assert len(order_breaches(SourceFile("src/quorate/dynamo/x.py", text))) == 1
+    assert len(order_violations(SourceFile("src/quorate/dynamo/x.py", text))) == 1
 
 
 @pytest.mark.parametrize(
@@ -189,4 +189,4 @@ def test_a_nondeterministic_order_is_caught(text: str) -> None:
     ],
 )
 def test_a_deterministic_order_is_allowed(text: str) -> None:
-    assert order_breaches(SourceFile("src/quorate/dynamo/x.py", text)) == []
+    assert order_violations(SourceFile("src/quorate/dynamo/x.py", text)) == []

@@ -35,7 +35,7 @@ TEXTS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)"
 """macOS has only one loopback address."""
 
 
-def breaches(file: SourceFile) -> list[str]:
+def violations(file: SourceFile) -> list[str]:
     found = [(line, name) for line, name in imported_modules(file) if NAMES.fullmatch(name)]
     for node in ast.walk(file.tree()):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
@@ -52,7 +52,7 @@ def breaches(file: SourceFile) -> list[str]:
 
 @pytest.mark.extended
 def test_only_the_platform_module_depends_on_the_system() -> None:
-    found = {file.path: breaches(file) for file in source_files("src") + source_files("tools")}
+    found = {file.path: violations(file) for file in source_files("src") + source_files("tools")}
     assert [breach for path in found.keys() - ALLOWED for breach in found[path]] == []
     assert [path for path in ALLOWED if not found[path]] == [], "these need no exception"
 
@@ -74,9 +74,9 @@ def test_only_the_platform_module_depends_on_the_system() -> None:
     ],
 )
 def test_a_call_that_is_not_portable_is_found(text: str) -> None:
-    assert len(breaches(SourceFile("src/quorate/server/x.py", text))) == 1
+    assert len(violations(SourceFile("src/quorate/server/x.py", text))) == 1
 
 
 def test_portable_calls_are_allowed() -> None:
     text = "os.open('/process', os.O_DIRECTORY)\nsocket.TCP_NODELAY\nfcntl.flock(3, fcntl.LOCK_EX)\n'127.0.0.1'"
-    assert breaches(SourceFile("src/quorate/server/x.py", text)) == []
+    assert violations(SourceFile("src/quorate/server/x.py", text)) == []

@@ -37,7 +37,7 @@ SLEEPS = frozenset({"time.sleep", "asyncio.sleep"})
 CLOCKLESS_TESTS = tuple(f"tests/{kind}/" for kind in ("unit", "property", "conformance", "simulation", "guarantees"))
 
 
-def style_breaches(file: SourceFile) -> list[str]:
+def style_violations(file: SourceFile) -> list[str]:
     """Return the style violations of one file, as readable lines."""
     tree = file.tree()
     breaches = []
@@ -89,7 +89,7 @@ def _banned(file: SourceFile, name: str, arguments: str) -> bool:
 def test_every_file_follows_the_style_rules(folder: str) -> None:
     files = source_files(folder)
     assert len(files) > 20, "the files were found"
-    assert [breach for file in files for breach in style_breaches(file)] == []
+    assert [breach for file in files for breach in style_violations(file)] == []
 
 
 def test_unit_tests_are_in_the_folder_of_their_subject() -> None:
@@ -120,11 +120,11 @@ def test_the_list_of_style_exemptions_has_no_unused_entry() -> None:
     ],
 )
 def test_a_style_violation_is_detected(path: str, text: str) -> None:
-    assert len(style_breaches(SourceFile(path, text))) == 1
+    assert len(style_violations(SourceFile(path, text))) == 1
 
 
 def test_code_exactly_at_the_style_limits_is_allowed() -> None:
     function = '"""P."""\ndef f():\n    """Some\n    words."""\n' + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)
     turn = '"""P."""\nasync def f():\n    await asyncio.sleep(0)\n'
     for text in (function, turn, ""):
-        assert style_breaches(SourceFile("src/quorate/base/x.py", text)) == []
+        assert style_violations(SourceFile("src/quorate/base/x.py", text)) == []

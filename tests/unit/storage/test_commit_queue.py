@@ -12,7 +12,7 @@ from quorate.storage.commit_queue import CommitQueue
 from tests.unit.small_cluster import DictEngine, Ports, World
 
 
-class Bench:
+class QueueFixture:
     """A commit queue over a dictionary, which records the results that its waiters get."""
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class Bench:
 
 
 def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -> None:
-    bench = Bench()
+    bench = QueueFixture()
     bench.put("a")
     bench.put("b")
     assert bench.queue.get(b"a") == b"va"
@@ -51,7 +51,7 @@ def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -
 
 def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_in_progress() -> None:
     """The engine combines the syncs that are requested meanwhile, without waiting for the loop to ask again."""
-    bench = Bench()
+    bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
     for name in "abc":
@@ -74,7 +74,7 @@ def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_in_progress() -> N
 def test_a_disk_that_hangs_is_asked_for_a_bounded_number_of_syncs(error: StorageError | None) -> None:
     """The engine reports a broken disk after too many pending syncs, which would fence a node whose disk only
     paused."""
-    bench = Bench()
+    bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
     for number in range(100):
@@ -90,7 +90,7 @@ def test_a_disk_that_hangs_is_asked_for_a_bounded_number_of_syncs(error: Storage
 
 
 def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
-    bench = Bench()
+    bench = QueueFixture()
     bench.engine.failure = StorageError("Input/output error")
     bench.put("a")
     bench.put("b", synced=True)
@@ -105,7 +105,7 @@ def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
 
 
 def test_a_failed_fsync_acknowledges_no_write() -> None:
-    bench = Bench()
+    bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []
     bench.engine.held_syncs = held
     bench.put("a", synced=True)
@@ -121,7 +121,7 @@ def test_a_failed_fsync_acknowledges_no_write() -> None:
 def test_after_a_failure_no_write_is_reported_as_durable_even_an_earlier_one() -> None:
     """A write that changes nothing queues no data, but waits for the other writes of its turn. The disk then fails on
     one of those."""
-    bench = Bench()
+    bench = QueueFixture()
     bench.queue.wait(False, bench.note, "there already")
     bench.queue.wait(True, bench.note, "there already, synced")
     bench.queue.failed = True

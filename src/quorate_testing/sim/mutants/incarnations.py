@@ -1,7 +1,7 @@
 """Planted bugs in how a store finds out that it is an older copy of itself.
 
 Refusing a copy that runs beside its original is the transport's job, which is not simulated.
-`tests/integration/test_peer_rivals.py` and `tests/guarantees/identity/test_clusters_and_copies.py` test it on real
+`tests/integration/test_peer_clones.py` and `tests/guarantees/identity/test_clusters_and_copies.py` test it on real
 processes.
 """
 

@@ -7,7 +7,7 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.values.elements.elements import LATEST, SET
 from tests.unit.cluster_client import ClusterClient, server_of
-from tests.unit.element_changes import add, assert_equal_copies, behind, increment, stored
+from tests.unit.element_changes import add, assert_equal_copies, increment, stored, write_while_cut_off
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -62,9 +62,9 @@ def test_getdel_at_a_node_that_missed_increments_still_returns_them() -> None:
     cluster, [client] = clients_of_one_node(1)
     client.call("SET", "b:k", "100")
     client.call("INCR", "b:k")
-    behind(cluster, 1, increment())
+    write_while_cut_off(cluster, 1, increment())
     assert client.call("GETSET", "b:k", "0") == b"102"
-    behind(cluster, 1, increment(5))
+    write_while_cut_off(cluster, 1, increment(5))
     assert client.call("GETDEL", "b:k") == b"5"
     assert client.call("GETDEL", "b:k") is None
     assert_equal_copies(cluster)
@@ -153,7 +153,7 @@ def test_a_context_protects_the_elements_that_it_has_not_seen(conflicts: str, no
     client.call("SADD", "b:k", "seen")
     for number in range(3):
         context = client.call("KV.GET", "b:k")[0].decode()
-        behind(cluster, 1 + number, add(b"missed by one"))
+        write_while_cut_off(cluster, 1 + number, add(b"missed by one"))
         client.call("SADD", "b:k", f"new{number}")
         assert other.call("KV.DEL", "b:k", "CTX", context)
         assert set(client.call("SMEMBERS", "b:k")) == {b"missed by one", f"new{number}".encode()}

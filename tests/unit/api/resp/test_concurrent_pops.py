@@ -12,7 +12,7 @@ from tests.unit.small_cluster import SmallCluster
 WORKERS = 40
 
 
-class Queue:
+class JobQueue:
     """Workers that use one node, and a key with jobs."""
 
     def __init__(self, jobs: int, add: tuple[str, ...] = ("ZADD", "jobs")) -> None:
@@ -34,7 +34,7 @@ class Queue:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("command", "first"), [("ZPOPMIN", 0), ("ZPOPMAX", 100 - WORKERS)])
 def test_one_write_serves_the_pops_of_all_waiting_workers(command: str, first: int) -> None:
-    queue = Queue(100)
+    queue = JobQueue(100)
     before = queue.cluster.nodes[1].load.requests_made
     got = queue.take(command, "jobs")
     assert sorted(name for name, _ in got) == queue.names[first : first + WORKERS]  # type: ignore[misc]
@@ -44,7 +44,7 @@ def test_one_write_serves_the_pops_of_all_waiting_workers(command: str, first: i
 
 
 def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
-    queue = Queue(3)
+    queue = JobQueue(3)
     got = queue.take("ZPOPMIN", "jobs")
     assert sorted([reply for reply in got if reply]) == [[name, b"%d" % n] for n, name in enumerate(queue.names)]  # type: ignore[type-var]
     assert got.count([]) == WORKERS - 3
@@ -52,14 +52,14 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
 
 
 def test_concurrent_set_pops_share_one_write_like_list_pops() -> None:
-    queue = Queue(WORKERS + 1, ("SADD", "jobs"))
+    queue = JobQueue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
     assert len(set(got)) == WORKERS and set(got) < set(queue.names)
     assert queue.server.database.taken == {}
 
 
 def test_a_job_whose_worker_got_no_answer_is_not_kept_from_others() -> None:
-    queue = Queue(5)
+    queue = JobQueue(5)
     worker, other = queue.workers[:2]
     worker.send("ZPOPMIN", "jobs")
     while not queue.server.database.taken:

@@ -34,7 +34,7 @@ def replies_of(cluster: SmallCluster, commands: Sequence[Sequence[bytes | str | 
     return [parse_replies(b"".join(transport.written))[0] for transport in transports]
 
 
-def by_all(cluster: SmallCluster, *arguments: bytes | str | int) -> list[Any]:
+def send_concurrently(cluster: SmallCluster, *arguments: bytes | str | int) -> list[Any]:
     return replies_of(cluster, [arguments] * CLIENTS_EACH * len(cluster.nodes))
 
 
@@ -48,7 +48,7 @@ def test_only_one_of_many_clients_meets_the_condition() -> None:
         (["DELEX", "lock", "IFEQ", "x"], 1, 0),
         (["EXPIRE", "once", 100, "NX"], 1, 0),
     ):
-        found = by_all(cluster, *arguments)
+        found = send_concurrently(cluster, *arguments)
         assert sorted(found, key=repr) == sorted([met] + [missed] * (len(found) - 1), key=repr), arguments
 
 
@@ -56,9 +56,9 @@ def test_only_one_of_many_clients_meets_the_condition() -> None:
 def test_each_read_modify_write_command_sees_the_result_of_the_previous_one() -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     clients = CLIENTS_EACH * len(cluster.nodes)
-    assert sorted(by_all(cluster, "APPEND", "text", "x")) == list(range(1, clients + 1))
-    assert sorted(by_all(cluster, "INCR", "count")) == list(range(1, clients + 1))
-    olds = by_all(cluster, "SET", "count", "new", "GET", "KEEPTTL")
+    assert sorted(send_concurrently(cluster, "APPEND", "text", "x")) == list(range(1, clients + 1))
+    assert sorted(send_concurrently(cluster, "INCR", "count")) == list(range(1, clients + 1))
+    olds = send_concurrently(cluster, "SET", "count", "new", "GET", "KEEPTTL")
     assert sorted(olds) == sorted([b"%d" % clients] + [b"new"] * (clients - 1))
 
 
@@ -73,7 +73,7 @@ def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size
     clients = CLIENTS_EACH * len(cluster.nodes)
     members = [b"%d" % number for number in range(100, 98 + 2 * clients)]
     replies_of(cluster, [[add, "jobs", *(members if add == "SADD" else [part for part in members for _ in "12"])]])
-    taken = by_all(cluster, take, "jobs", 2)
+    taken = send_concurrently(cluster, take, "jobs", 2)
     assert sorted(map(len, taken)) == [0] + [size] * (clients - 1)
     assert sorted({one for reply in taken for one in reply}) == members
 
@@ -149,7 +149,7 @@ def test_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> N
     assert sum([isinstance(request, PutRequest) for request in store.requests]) == (5 if refused else 2)
 
 
-def interrupted(session: Session, change: PutRequest, *arguments: str) -> Any:
+def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str) -> Any:
     """The reply to a command between whose read and write another client makes a change."""
     store = session.store
     store.mode = "held"
@@ -167,20 +167,23 @@ def test_a_write_between_the_read_and_the_write_is_detected() -> None:
     session = without_conflicts()
     session.call("SET", "k", "a")
     other = PutRequest(b"default", b"k", b"b")
-    assert interrupted(session, other, "APPEND", "k", "c") == 2
+    assert reply_when_interrupted(session, other, "APPEND", "k", "c") == 2
     assert session.call("GET", "k") == b"bc"
-    assert interrupted(session, other, "SET", "k", "new", "IFEQ", "bc") is None
-    assert interrupted(session, other, "SET", "k", "new", "IFNE", "x", "GET") == b"b"
+    assert reply_when_interrupted(session, other, "SET", "k", "new", "IFEQ", "bc") is None
+    assert reply_when_interrupted(session, other, "SET", "k", "new", "IFNE", "x", "GET") == b"b"
     number = PutRequest(b"default", b"k", changes=(Change(ADD, COUNTER, 1),))
     session.call("SET", "k", "1")
-    assert interrupted(session, number, "SETRANGE", "k", "1", "0") == 2
+    assert reply_when_interrupted(session, number, "SETRANGE", "k", "1", "0") == 2
     assert session.call("GET", "k") == b"20"
 
 
 def test_keepttl_keeps_the_ttl_of_the_replaced_value() -> None:
     session = without_conflicts()
     session.call("SET", "k", "a")
-    assert interrupted(session, PutRequest(b"default", b"k", b"x", ttl_ms=50_000), "SET", "k", "b", "KEEPTTL") == b"OK"
+    assert (
+        reply_when_interrupted(session, PutRequest(b"default", b"k", b"x", ttl_ms=50_000), "SET", "k", "b", "KEEPTTL")
+        == b"OK"
+    )
     assert (session.call("GET", "k"), session.call("PTTL", "k")) == (b"b", 50_000)
 
 

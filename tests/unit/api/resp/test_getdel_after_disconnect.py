@@ -7,9 +7,9 @@ import pytest
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.node.available.leases.messages import TakePrepareReply
 from quorate.values.requests import ForwardPut
-from tests.unit.redis_cluster import RedisCluster, flat, hold_back, on_key, send, tagged_cluster
+from tests.unit.pop_faults import TAKES, faults_of, left_in_doubt
+from tests.unit.redis_cluster import RedisCluster, flatten, hold_back, on_key, send, tagged_cluster
 from tests.unit.resp_session import Session
-from tests.unit.takes import TAKES, faults_of, left_in_doubt
 
 
 def time_out(client: Session) -> None:
@@ -39,7 +39,7 @@ def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, ta
     let_go()
     until_ended(cluster, client)
     assert str(client.replies()[0]).startswith("UNAVAILABLE")
-    assert flat(cluster.call(cluster.second, on_key(take))) == wanted
+    assert flatten(cluster.call(cluster.second, on_key(take))) == wanted
 
 
 def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
@@ -110,7 +110,7 @@ def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, orig
             break
         begin()
         cluster.world.run(700)
-        assert [flat(reply) for reply in client.replies()] == [wanted], delay_ms
+        assert [flatten(reply) for reply in client.replies()] == [wanted], delay_ms
         end()
     assert replies and cluster.counter("takes_in_doubt"), "the fault has met every step"
 

@@ -18,6 +18,7 @@ from quorate.node.available.leases.messages import LeaseEnd
 from quorate.node.common.parts.messages import FarWrite
 from quorate.values.requests import ForwardPut
 from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.pop_faults import faults_of
 from tests.unit.redis_cluster import (
     EU,
     US,
@@ -29,7 +30,6 @@ from tests.unit.redis_cluster import (
     tagged_cluster,
 )
 from tests.unit.resp_session import Session
-from tests.unit.takes import faults_of
 
 POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
 

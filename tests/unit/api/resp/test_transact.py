@@ -9,14 +9,14 @@ from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, SHOP
 
 
-def a_session(**options: object) -> Session:
+def new_session(**options: object) -> Session:
     session = Session(**options)
     session.store.without_conflicts(b"carts", b"catalog", b"payroll")
     return session
 
 
 def test_a_conflict_writes_nothing_and_returns_the_keys_values() -> None:
-    session = a_session()
+    session = new_session()
     old = session.call("KV.PUT", "carts:a", "1")
     new = session.call("KV.PUT", "carts:a", "2")
     writes = ("PUT", "carts:b", "x", "text/plain", 60, "del", "carts:a")
@@ -40,7 +40,7 @@ def test_only_one_of_two_transactions_with_write_skew_commits() -> None:
     "clause", [("IF", "carts:a"), ("GET", "carts:a"), ("PUT", "carts:a", "", "", -2), ("DEL",), ("DEL", "always:k")]
 )
 def test_a_bad_clause_writes_nothing(clause: tuple[str | int, ...]) -> None:
-    session = a_session()
+    session = new_session()
     assert session.error("KV.TRANSACT", "PUT", "carts:b", "x", "", -1, *clause).startswith("ERR")
     assert session.call("EXISTS", "carts:b") == 0
 
@@ -50,7 +50,7 @@ def test_a_bad_clause_writes_nothing(clause: tuple[str | int, ...]) -> None:
     [(("IF", "catalog:k", ""), True), (("IF", "payroll:k", ""), False), (("DEL", "catalog:k"), False)],
 )
 def test_conditions_need_the_right_to_read_and_writes_the_right_to_write(clause: tuple[str], allowed: bool) -> None:
-    session = a_session(password="sesame")
+    session = new_session(password="sesame")
     session.server.logins.renew({"shop": SHOP})
     session.call("AUTH", "shop", PASSWORD)
     reply = session.raw("KV.TRANSACT", "PUT", "carts:b", "x", "", -1, *clause)

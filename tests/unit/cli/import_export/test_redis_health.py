@@ -18,7 +18,7 @@ CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "a
 REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}
 
 
-class Scripted(Server):
+class ScriptedRedis(Server):
     """Reports `states` in turn, the last one for ever, and answers commands from `replies`."""
 
     def __init__(self, *states, replies=()):
@@ -34,7 +34,7 @@ class Scripted(Server):
 
 
 def checked(**changes):
-    server = Scripted(CACHE, CACHE | changes)
+    server = ScriptedRedis(CACHE, CACHE | changes)
     return Health(server.info()).check(server)
 
 
@@ -61,13 +61,13 @@ def test_an_eviction_or_a_lost_primary_ends_the_import():
 def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(monkeypatch):
     monkeypatch.setattr(source_module, "time", SimpleNamespace(monotonic=count().__next__))
     monkeypatch.setattr(source_module, "pause", lambda: None)
-    wait_for_primary(Scripted(*[REPLICA] * 10, REPLICA | {"slave_repl_offset": 28}), 0)
+    wait_for_primary(ScriptedRedis(*[REPLICA] * 10, REPLICA | {"slave_repl_offset": 28}), 0)
     with pytest.raises(Unavailable, match="nothing"):
-        wait_for_primary(Scripted(REPLICA), 0)
+        wait_for_primary(ScriptedRedis(REPLICA), 0)
 
 
 def test_replies_in_flight_are_bounded():
-    server = Scripted()
+    server = ScriptedRedis()
     sizes = [40, 40, 40, 500, 0, 0]
     assert len(list(server.pipeline_within([((b"GET", b"k"), size) for size in sizes], 100))) == len(sizes)
     assert [len(pipeline) for pipeline in server.pipelines] == [2, 1, 1, 2]
@@ -85,7 +85,7 @@ def test_pages_stay_small_wherever_the_large_elements_are(sizes):
 
 def test_a_keys_size_is_checked_before_the_key_is_read():
     def plan(kind, replies):
-        return plans(Scripted(replies=replies), {b"k": kind}, Room(MIB, 4 * MIB))[b"k"]
+        return plans(ScriptedRedis(replies=replies), {b"k": kind}, Room(MIB, 4 * MIB))[b"k"]
 
     assert plan(b"hash", {b"MEMORY": MIB // 2, b"HLEN": 400}).pace.count >= 400
     assert plan(b"hash", {b"MEMORY": 100 * MIB, b"HLEN": 400}).pace.count == 1

@@ -21,7 +21,7 @@ from tests.unit.transaction_cluster import TransactionCluster
 pytestmark = pytest.mark.sources
 
 
-class Scene:
+class SimulatedAccess:
     """Stands for the cluster's access and its links. `meanwhile(command)` runs before each command."""
 
     password = None
@@ -74,7 +74,7 @@ class Scene:
 
 @pytest.mark.extended
 def test_a_lost_snapshot_is_replaced_by_one_at_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene, reads = Scene(monkeypatch), count()
+    scene, reads = SimulatedAccess(monkeypatch), count()
 
     def meanwhile(words: tuple[Any, ...]) -> None:
         if "READ" in words and next(reads) == 4:
@@ -87,7 +87,7 @@ def test_a_lost_snapshot_is_replaced_by_one_at_another_node(monkeypatch: pytest.
 
 
 def test_an_export_without_a_majority_suggests_the_option_that_helps(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(monkeypatch)
+    scene = SimulatedAccess(monkeypatch)
     scene.cluster.kill(2)
     scene.cluster.kill(3)
     with pytest.raises(Unavailable, match=r"too few replicas.*--accept-partial-transactions"):
@@ -95,7 +95,7 @@ def test_an_export_without_a_majority_suggests_the_option_that_helps(monkeypatch
 
 
 def test_a_busy_node_is_asked_again_for_the_same_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene, actions = Scene(monkeypatch), list[str]()
+    scene, actions = SimulatedAccess(monkeypatch), list[str]()
 
     def meanwhile(words: tuple[Any, ...]) -> None:
         actions.append(words[2])
@@ -107,7 +107,7 @@ def test_a_busy_node_is_asked_again_for_the_same_snapshot(monkeypatch: pytest.Mo
 
 
 def test_a_cluster_without_snapshots_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(monkeypatch)
+    scene = SimulatedAccess(monkeypatch)
     monkeypatch.setattr(scene, "call", lambda *_: 0)
     with pytest.raises(Unavailable, match="--accept-partial-transactions"):
         scene.export()
@@ -118,7 +118,7 @@ def test_a_node_of_an_earlier_release_is_refused(monkeypatch: pytest.MonkeyPatch
     def refuse(words: tuple[Any, ...]) -> None:
         raise reply_error(reply)
 
-    scene = Scene(monkeypatch)
+    scene = SimulatedAccess(monkeypatch)
     scene.meanwhile = refuse
     with pytest.raises(OldNode):
         scene.export()

@@ -32,7 +32,7 @@ from tests.unit.gossip_cluster import RING, GossipCluster, facts, members, node,
 PAIR = members(1, 2)
 
 
-def tell(gossip: Gossip, *states: MemberState) -> None:
+def deliver_states(gossip: Gossip, *states: MemberState) -> None:
     """Deliver these states to `gossip`."""
     gossip.receive(GossipStates(RING, [encode_state(state) for state in states], []))
 
@@ -140,7 +140,7 @@ def test_states_that_fill_many_messages_arrive_page_by_page() -> None:
     long = "a" * 250
     for number in range(3, size + 1):
         crowded = replace(facts(number), peer_address=long, client_address=long, http_address=long)
-        tell(full, MemberState(number, uuid(number), 1, 0, crowded))
+        deliver_states(full, MemberState(number, uuid(number), 1, 0, crowded))
     cluster = GossipCluster(2)
     cluster.nodes = {1: full, 2: empty}
     conversations = 0
@@ -159,7 +159,7 @@ def test_each_gossip_page_begins_where_the_previous_one_ended() -> None:
     long = "a" * 250
     for number in range(2, 301):
         crowded = replace(facts(number), peer_address=long, client_address=long, http_address=long)
-        tell(full, MemberState(number, uuid(number), 1, 0, crowded))
+        deliver_states(full, MemberState(number, uuid(number), 1, 0, crowded))
     heard: dict[int, bool] = {}
     for _ in range(5):
         answer = full.receive(GossipStates(RING, [], sorted(everyone))).answer
@@ -228,13 +228,13 @@ def test_conflicting_states_of_the_same_version_are_resolved_identically_everywh
     one, other = said(3, 5, software="0.1.0"), said(3, 5, software="0.1.1")
     everyone = members(1, 2, 3)
     first, second = node(1, everyone), node(2, everyone)
-    tell(first, one, other)
-    tell(second, other, one)
+    deliver_states(first, one, other)
+    deliver_states(second, other, one)
     assert first.table.state(3) == second.table.state(3) == other
     cluster = GossipCluster(3)
     cluster.nodes = {1: node(1, everyone), 2: node(2, everyone)}
-    tell(cluster.nodes[1], one)
-    tell(cluster.nodes[2], other)
+    deliver_states(cluster.nodes[1], one)
+    deliver_states(cluster.nodes[2], other)
     for _ in range(2):
         cluster.round()
     assert cluster.nodes[1].table.state(3) == cluster.nodes[2].table.state(3) == other
@@ -289,7 +289,7 @@ def test_states_of_non_members_are_ignored() -> None:
 
 def test_a_member_number_that_gets_a_new_identity_loses_its_gossip_state() -> None:
     gossip = node(1, PAIR)
-    tell(gossip, said(2, 5))
+    deliver_states(gossip, said(2, 5))
     gossip.set_ring((1, 1), {1: uuid(1), 2: uuid(88)})
     assert gossip.table.state(2) is None
 
@@ -314,8 +314,8 @@ def test_a_joining_nodes_gossip_is_accepted_once_the_ring_includes_it() -> None:
 
 def test_equal_tables_still_announce_a_newer_ring() -> None:
     ahead, behind = node(1, PAIR), node(2, PAIR)
-    tell(ahead, behind.own)
-    tell(behind, ahead.own)
+    deliver_states(ahead, behind.own)
+    deliver_states(behind, ahead.own)
     ahead.set_ring((0, 2), PAIR)
     heard = ahead.receive(GossipSyn(RING, behind.table.sums))
     assert heard.answer == GossipDigest((0, 2), 0, b"")
@@ -338,8 +338,8 @@ def test_an_older_version_relays_fields_that_it_does_not_know() -> None:
     answer = relay.receive(GossipStates(RING, [], [3])).answer
     assert isinstance(answer, GossipStates) and answer.states == [newer]
     end.receive(answer)
-    tell(relay, end.own)
-    tell(end, relay.own)
+    deliver_states(relay, end.own)
+    deliver_states(end, relay.own)
     assert relay.table.sums == end.table.sums
 
 

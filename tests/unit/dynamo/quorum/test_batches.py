@@ -82,7 +82,7 @@ def agree(cluster: SmallCluster, keys: Sequence[bytes] = KEYS) -> bool:
     return all(len(set(cluster.bodies(key))) == 1 for key in keys)
 
 
-def stocked() -> SmallCluster:
+def cluster_with_keys() -> SmallCluster:
     cluster = SmallCluster(options=ALWAYS)
     assert are_done(run(cluster, puts(b"old")))
     return cluster
@@ -96,7 +96,7 @@ def fail_writes(cluster: SmallCluster, number: int) -> None:
 
 
 def test_requests_of_one_loop_turn_share_their_messages() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     assert [kinds(cluster)[kind] for kind in (WriteBatch, WriteBatchReply, Write)] == [2, 2, 0]
     assert agree(cluster)
     assert values(run(cluster, gets([*KEYS, b"absent"]))) == [*([b"old" + key] for key in KEYS), []]
@@ -107,7 +107,7 @@ def test_requests_of_one_loop_turn_share_their_messages() -> None:
 
 
 def test_successive_batches_rotate_among_the_replicas() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     asked = set()
     for _ in range(2):
         run(cluster, gets())
@@ -134,7 +134,7 @@ def test_the_size_of_a_batch_is_bounded() -> None:
 
 
 def test_only_a_key_that_the_coordinator_has_missed_is_read_outside_the_batch() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     transmit = cluster.transmit
 
     def lose(sender: int, target: int, message: PeerMessage) -> None:
@@ -204,7 +204,7 @@ TROUBLES: dict[str, Callable[[SmallCluster, int], object]] = {
 @pytest.mark.parametrize("number", [2, 3])
 @pytest.mark.parametrize("sent", [False, True])
 def test_one_failing_replica_fails_no_request_and_gets_hints(trouble: str, number: int, sent: bool) -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     replies = start(cluster, [*gets(KEYS[:4]), *puts(b"new", KEYS[4:])])
     if sent:
         cluster.world.run(0.5)
@@ -216,7 +216,7 @@ def test_one_failing_replica_fails_no_request_and_gets_hints(trouble: str, numbe
 
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_without_a_quorum_the_outcome_of_puts_is_unknown(trouble: str) -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     replies = start(cluster, [*puts(b"new"), *([] if trouble == "disk" else gets([b"x", b"y"]))])
     for number in (2, 3):
         TROUBLES[trouble](cluster, number)
@@ -226,7 +226,7 @@ def test_without_a_quorum_the_outcome_of_puts_is_unknown(trouble: str) -> None:
 
 
 def test_late_replies_to_a_batch_still_count() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     cluster.delay_ms = {2: 150, 3: 150}
     cluster.nodes[1].load.hedges.tokens = cluster.nodes[1].load.retries.tokens = -100.0
     results = run(cluster, [*gets([KEYS[0], b"absent"]), *puts(b"new", KEYS[4:])])
@@ -235,14 +235,14 @@ def test_late_replies_to_a_batch_still_count() -> None:
 
 
 def test_nothing_is_sent_if_the_local_commit_fails() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     fail_writes(cluster, 1)
     assert all(isinstance(result, Failure) for result in run(cluster, puts(b"new")))
     assert not kinds(cluster)[WriteBatch] and not kinds(cluster)[Write]
 
 
 def test_a_reply_callback_that_raises_does_not_block_others() -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
 
     def fail(result: object) -> None:
         raise RuntimeError
@@ -264,7 +264,7 @@ def test_a_reply_callback_that_raises_does_not_block_others() -> None:
     ],
 )
 def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], PeerMessage]) -> None:
-    cluster = stocked()
+    cluster = cluster_with_keys()
     replies = start(cluster, gets())
     cluster.world.run(0.5)
     ((member, number),) = [(target, sent.id) for _, target, sent in cluster.sent if isinstance(sent, ReadBatch)]

@@ -16,7 +16,7 @@ LATE_MS = 2 * TICK_MS + 1
 """An operation may be called late by the wheel's granularity, never early."""
 
 
-def started(cluster: SmallCluster, timeout_ms: int = 1_000, r: int = 2) -> list[object]:
+def start_get(cluster: SmallCluster, timeout_ms: int = 1_000, r: int = 2) -> list[object]:
     """Start a get at node 1, whose peers are late but not silent (see `test_silence`). Returns its replies."""
     cluster.talking = set(cluster.nodes)
     replies: list[object] = []
@@ -35,7 +35,7 @@ def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count()
     cluster.put(1, b"k", b"v")
     cluster.nodes[1].load.read_latency.estimate_ms = 30.0
     cluster.delay_ms = {2: 60, 3: 60}
-    replies = started(cluster)
+    replies = start_get(cluster)
     cluster.world.run(29)
     assert len(asked(cluster)) == 1
     cluster.delay_ms = {}
@@ -52,7 +52,7 @@ def test_a_read_without_a_hedge_token_is_retried_later_from_the_retry_budget() -
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
     node.load.hedges.tokens = 0.0
-    replies = started(cluster)
+    replies = start_get(cluster)
     cluster.muted = {asked(cluster)[0]}
     cluster.world.run(RETRY_MS - 1)
     assert len(asked(cluster)) == 1
@@ -66,7 +66,7 @@ def test_a_read_without_hedge_or_retry_tokens_waits_for_its_deadline() -> None:
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
     node.load.hedges.tokens = node.load.retries.tokens = 0.0
-    replies = started(cluster)
+    replies = start_get(cluster)
     cluster.muted = {asked(cluster)[0]}
     cluster.world.run(999)
     assert (len(asked(cluster)), replies) == (1, [])
@@ -80,7 +80,7 @@ def test_a_read_without_hedge_or_retry_tokens_waits_for_its_deadline() -> None:
 def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int) -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
-    replies = started(cluster, timeout_ms)
+    replies = start_get(cluster, timeout_ms)
     cluster.world.run(timeout_ms - 0.5)
     assert replies == []
     cluster.world.run(LATE_MS)
@@ -93,7 +93,7 @@ def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int)
 def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline() -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
-    replies = started(cluster, 950, r=3)
+    replies = start_get(cluster, 950, r=3)
     cluster.world.run(949)
     assert (sorted(asked(cluster)), replies) == ([2, 3], [])
     cluster.world.run(LATE_MS)

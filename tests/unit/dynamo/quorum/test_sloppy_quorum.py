@@ -32,7 +32,7 @@ def revive(cluster: SmallCluster) -> None:
     cluster.world.run(15_000)
 
 
-def homes_agree(cluster: SmallCluster, key: bytes = KEY) -> bool:
+def replicas_agree(cluster: SmallCluster, key: bytes = KEY) -> bool:
     write_replicas, fallbacks = cluster.preference_list(key)
     bodies = cluster.bodies(key)
     held = [bodies[home - 1] for home in write_replicas]
@@ -49,7 +49,7 @@ def test_with_two_replicas_down_a_put_succeeds_is_readable_and_is_delivered_late
     assert cluster.hints() == {fallbacks[0]: {write_replicas[1]: 1}, fallbacks[1]: {write_replicas[2]: 1}}
     assert cluster.values(write_replicas[0], KEY, r=3) == [b"v"]
     revive(cluster)
-    assert homes_agree(cluster)
+    assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
 
@@ -63,7 +63,7 @@ def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_replicas(sur
     assert isinstance(cluster.put(survivor, KEY, b"v", w=1), PutResult)
     assert cluster.values(survivor, KEY, r=1) == [b"v"]
     revive(cluster)
-    assert homes_agree(cluster)
+    assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
 
@@ -101,7 +101,7 @@ def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() ->
     assert len(dots) == len(set(dots)) == 6
     written = cluster.values(write_replicas[0], KEY, r=3)
     assert written == [b"b0", b"b1", b"b2"], "each time it knew nothing any more of what had gone home"
-    assert homes_agree(cluster)
+    assert replicas_agree(cluster)
 
 
 def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_writes() -> None:
@@ -145,7 +145,7 @@ def test_the_last_write_on_each_side_of_a_partition_is_kept() -> None:
     for coordinator in (*left, *right):
         assert isinstance(cluster.put(coordinator, KEY, b"n%d" % coordinator, w=2), PutResult)
     revive(cluster)
-    assert homes_agree(cluster)
+    assert replicas_agree(cluster)
     assert cluster.values(write_replicas[0], KEY, r=3) == sorted(b"n%d" % side[-1] for side in (left, right))
     for body in cluster.bodies(KEY):
         if body is not None:
@@ -216,7 +216,7 @@ def test_a_slow_replica_is_replaced_after_the_retry_time_within_the_budget() -> 
     cluster.world.run(1_000)
     assert node.load.in_flight_bytes == node.load.in_flight == 0
     revive(cluster)
-    assert homes_agree(cluster)
+    assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
 

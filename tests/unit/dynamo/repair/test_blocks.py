@@ -28,7 +28,7 @@ from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster, messages_of
-from tests.unit.tree_twin import differing, digests_in
+from tests.unit.tree_model import digests_in, mismatched_trees
 
 KEYS = [b"k%d" % number for number in range(700)]
 BODY = encode_record(record_of(b"v"))
@@ -47,7 +47,7 @@ def joining(**more: Any) -> MembershipCluster:
 
 def trees_are_exact(cluster: SmallCluster, number: int) -> bool:
     cluster.nodes[number].storage.commits.flush()
-    return not differing(cluster.nodes[number], digests_in(cluster.engines[number]))
+    return not mismatched_trees(cluster.nodes[number], digests_in(cluster.engines[number]))
 
 
 def send_block(cluster: SmallCluster, block: list[tuple[bytes, bytes]], remaining_ms: int = 1_000) -> None:

@@ -20,7 +20,7 @@ from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,
     filled,
-    noted,
+    is_marked_as_filling,
     set_bucket,
     stocked,
     trees_equal,
@@ -57,7 +57,7 @@ def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadRe
 
 def test_a_new_cluster_needs_no_bootstrap() -> None:
     cluster = SmallCluster(anti_entropy=True)
-    assert all(filled(cluster, number) and not noted(cluster, number) for number in cluster.nodes)
+    assert all(filled(cluster, number) and not is_marked_as_filling(cluster, number) for number in cluster.nodes)
     assert cluster.values(1, b"k", r=3) == []
 
 
@@ -331,9 +331,9 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
 def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> None:
     cluster = stocked(size=4)
     come_back_empty(cluster, 2)
-    assert not filled(cluster, 2) and noted(cluster, 2)
+    assert not filled(cluster, 2) and is_marked_as_filling(cluster, 2)
     until_filled(cluster, 2)
-    assert not noted(cluster, 2)
+    assert not is_marked_as_filling(cluster, 2)
     assert trees_equal(cluster)
 
 
@@ -346,7 +346,7 @@ def test_a_crash_half_way_does_not_mark_the_bootstrap_as_complete(after_ms: int)
     if filled(cluster, 2):
         pytest.skip("it was faster than that")
     cluster.kill(2)
-    assert noted(cluster, 2)
+    assert is_marked_as_filling(cluster, 2)
     cluster.join(2)
     assert not filled(cluster, 2)
     until_filled(cluster, 2)

@@ -11,7 +11,7 @@ from tests.unit.bootstrap_cluster import (
     KEYS,
     come_back_empty,
     filled,
-    noted,
+    is_marked_as_filling,
     set_bucket,
     stocked,
     trees_equal,
@@ -93,7 +93,7 @@ def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> 
     assert narrow and all(partition in listed for partition in narrow)
     set_bucket(cluster, b"wide", n="3")
     until_filled(cluster, 2)
-    assert not noted(cluster, 2)
+    assert not is_marked_as_filling(cluster, 2)
 
 
 def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:

@@ -12,7 +12,15 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS
-from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, noted, stocked, trees_equal, until_filled
+from tests.unit.bootstrap_cluster import (
+    KEYS,
+    come_back_empty,
+    filled,
+    is_marked_as_filling,
+    stocked,
+    trees_equal,
+    until_filled,
+)
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -130,7 +138,7 @@ def test_single_partitions_can_be_filled_again() -> None:
     assert list(bootstrap.partitions) == [3, 5, 4]
     cluster.heal()
     until_filled(cluster, 3)
-    assert not noted(cluster, 3)
+    assert not is_marked_as_filling(cluster, 3)
 
 
 def after_a_power_cut(durability: str = "os") -> SmallCluster:
@@ -160,7 +168,7 @@ def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() ->
             assert isinstance(cluster.call(partial(cluster.nodes[number].get, GetRequest(b"b", b"k", 2, 100))), Failure)
     cluster.heal()
     until_filled(cluster, 1)
-    assert not noted(cluster, 1)
+    assert not is_marked_as_filling(cluster, 1)
     assert cluster.values(1, b"k", r=2) == [b"v"]
 
 

@@ -24,7 +24,7 @@ def record(actor: int, counter: int = 1, value: bytes = b"v") -> bytes:
     return encode_record(Record({actor: counter}, [Sibling(actor, counter, counter << 16, value)]))
 
 
-class Bench:
+class HintStoreFixture:
     """A hint store on a dictionary."""
 
     def __init__(self, bytes_max: int = 10_000) -> None:
@@ -66,7 +66,7 @@ def test_a_hint_is_packed_with_its_key_and_every_flipped_bit_is_detected() -> No
 
 
 def test_later_writes_are_merged_into_the_existing_hint() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     bench.keep(3, body=record(7))
     bench.keep(3, body=record(8))
     bench.keep(3, body=record(7))
@@ -77,7 +77,7 @@ def test_later_writes_are_merged_into_the_existing_hint() -> None:
 
 
 def test_hint_counts_are_exact_and_survive_a_restart() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     for home in (3, 4):
         for index in range(5):
             bench.keep(home, KEY + b"%d" % index, record(1 + index, value=b"v" * index))
@@ -97,10 +97,10 @@ def test_hint_counts_are_exact_and_survive_a_restart() -> None:
 
 
 def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() -> None:
-    probe = Bench()
+    probe = HintStoreFixture()
     probe.keep(3)
     size = probe.store.size_bytes
-    bench = Bench(bytes_max=2 * size)
+    bench = HintStoreFixture(bytes_max=2 * size)
     bench.keep(3)
     bench.keep(4)
     with pytest.raises(Overloaded) as refused:
@@ -119,7 +119,7 @@ def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() ->
 
 
 def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     bench.keep(3)
     ((stored_key, stored),) = bench.store.page(3, b"", 10)
     bench.store.keep(3, KEY, record(8), 0, 0)  # The hint was written in this turn, and is not in the engine yet.
@@ -133,7 +133,7 @@ def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
 
 
 def test_hint_pages_are_in_key_order_and_cover_one_replica_each() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     keys = [KEY + bytes([value]) for value in (9, 0, 255, 4)]
     for home in (2, 3, 4):
         for key in keys:
@@ -148,7 +148,7 @@ def test_hint_pages_are_in_key_order_and_cover_one_replica_each() -> None:
 
 
 def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     bench.keep(3, body=record(7))
     place = (Space.HINTS, hint_key(3, KEY))
     bench.engine.data[place] = bench.engine.data[place][:-1] + b"?"
@@ -164,7 +164,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
 
 def test_hints_for_different_replicas_are_merged_and_use_the_actor_of_one_of_them() -> None:
     """One node has two hints for one key. Each has its own actor, and only the later one covers both."""
-    bench = Bench()
+    bench = HintStoreFixture()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)
     assert bench.store.held([3, 4], KEY) == (None, 0)
     bench.keep(3, body=record(early), actor=early)
@@ -180,7 +180,7 @@ def test_hints_for_different_replicas_are_merged_and_use_the_actor_of_one_of_the
 
 
 def test_a_new_hint_for_a_key_is_visible_in_the_same_loop_turn() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     assert not bench.store.holds(KEY)
     bench.store.keep(3, KEY, record(7), 0, 0)
     assert bench.store.holds(KEY) and not bench.store.holds(KEY + b"2")
@@ -190,7 +190,7 @@ def test_a_new_hint_for_a_key_is_visible_in_the_same_loop_turn() -> None:
 
 
 def test_a_page_of_hints_can_be_limited_to_one_partition() -> None:
-    bench = Bench()
+    bench = HintStoreFixture()
     keys = [b"\x00\x01\x01ba", b"\x00\x01\x01bb", b"\x00\x02\x01ba"]
     for home in (3, 4):
         for key in keys:

@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import encode_record
 from quorate.storage.documents import sealed
 from tests.unit.exchange_cluster import exchange, held, names, plant, put_raw, record_of, sent, stored_key
 from tests.unit.small_cluster import SmallCluster
-from tests.unit.tree_twin import differing, digests_in
+from tests.unit.tree_model import digests_in, mismatched_trees
 
 PARTITIONS = 2
 
@@ -64,7 +64,7 @@ def crash(cluster):
 
 def is_exact(cluster):
     node = cluster.nodes[1]
-    return not node.trees.inexact_partitions() and not differing(node, digests_in(cluster.engines[1]))
+    return not node.trees.inexact_partitions() and not mismatched_trees(node, digests_in(cluster.engines[1]))
 
 
 @pytest.mark.parametrize("keys", [510, pytest.param(5_100, marks=pytest.mark.extended)])

@@ -18,7 +18,7 @@ from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.node.node import Node
 from tests.planted_bugs import caught
 from tests.unit.small_cluster import SmallCluster
-from tests.unit.tree_twin import differing, digests_in
+from tests.unit.tree_model import digests_in, mismatched_trees
 
 PARTITIONS = 4
 KEYS = [b"\x00\x01\x01b%d" % number for number in range(6)]
@@ -33,7 +33,7 @@ def body(value: bytes) -> bytes:
     return encode_record(Record({9: 1}, [Sibling(9, 1, 1 << 16, value)]))
 
 
-class Bench:
+class TreeFixture:
     """One node whose scan reads one record in each step, and caches nothing."""
 
     def __init__(self) -> None:
@@ -97,14 +97,14 @@ class Bench:
     def exact(self) -> bool:
         """Return whether all trees are ready, and match the intact records on the disk."""
         self.settle()
-        return differing(self.node, digests_in(self.cluster.engines[1])) == []
+        return mismatched_trees(self.node, digests_in(self.cluster.engines[1])) == []
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeFixture]:
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1)
     monkeypatch.setattr(trees_module, "TOKENS_PER_STEP_MAX", 1)
-    made = Bench()
+    made = TreeFixture()
     made.fill()
     yield made
 
@@ -129,7 +129,7 @@ def test_a_forest_keeps_its_hash_trees_separate_and_returns_copies() -> None:
     assert forest.roots[0] == 0 and not forest.empty(0), "a root of 0 does not mean that there is nothing"
 
 
-def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: Bench) -> None:
+def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: TreeFixture) -> None:
     before = bench.trees.root(1, 1)
     bench.write(KEYS[0], b"second")
     assert bench.trees.root(1, 1) != before
@@ -137,7 +137,7 @@ def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: Bench) -> No
 
 
 def test_a_fresh_store_is_ready_immediately() -> None:
-    bench = Bench()
+    bench = TreeFixture()
     assert bench.trees.report() == {"partitions": PARTITIONS, "ready": PARTITIONS, "damaged_records": 0}
     assert bench.trees.schemes() == [1]
 
@@ -146,7 +146,7 @@ def test_a_fresh_store_is_ready_immediately() -> None:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_trees_are_ready_immediately_after_a_restart(bench: Bench, clean: bool) -> None:
+def test_trees_are_ready_immediately_after_a_restart(bench: TreeFixture, clean: bool) -> None:
     for value in (b"second", b"third"):
         bench.write(KEYS[0], value)
         bench.run(1)
@@ -156,7 +156,7 @@ def test_trees_are_ready_immediately_after_a_restart(bench: Bench, clean: bool) 
         assert bench.exact()
 
 
-def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: Bench) -> None:
+def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: TreeFixture) -> None:
     bench.restart()
     bench.damage(KEYS[2])
     bench.write(KEYS[2], b"second")
@@ -168,7 +168,7 @@ def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: B
 
 @pytest.mark.parametrize("index", [0, 1])
 @pytest.mark.parametrize("spoil", ["missing", "flipped", "cut", "moved"])
-def test_a_damaged_saved_tree_costs_only_one_scan(bench: Bench, index: int, spoil: str) -> None:
+def test_a_damaged_saved_tree_costs_only_one_scan(bench: TreeFixture, index: int, spoil: str) -> None:
     bench.node.stop()
     data, key = bench.cluster.engines[1].data, bench.documents()[index]
     value = data.pop((Space.META, key))
@@ -184,7 +184,7 @@ def test_a_damaged_saved_tree_costs_only_one_scan(bench: Bench, index: int, spoi
 
 
 @pytest.mark.sources
-def test_a_tree_that_was_not_ready_is_not_saved(bench: Bench) -> None:
+def test_a_tree_that_was_not_ready_is_not_saved(bench: TreeFixture) -> None:
     bench.walk_past(2)
     bench.restart()
     assert not bench.trees.ready(1, 1)
@@ -192,7 +192,7 @@ def test_a_tree_that_was_not_ready_is_not_saved(bench: Bench) -> None:
     assert bench.exact()
 
 
-def test_damage_that_was_known_at_the_stop_is_checked_again(bench: Bench) -> None:
+def test_damage_that_was_known_at_the_stop_is_checked_again(bench: TreeFixture) -> None:
     mend = bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     bench.settle()
@@ -204,7 +204,7 @@ def test_damage_that_was_known_at_the_stop_is_checked_again(bench: Bench) -> Non
     assert bench.exact()
 
 
-def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Bench) -> None:
+def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: TreeFixture) -> None:
     bench.node.stop()
     bench.cluster.engines[1].data[Space.META, b"tree:head"] = b"damaged"
     bench.cluster.engines[1].failure = StorageError("Input/output error")
@@ -217,7 +217,7 @@ def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Ben
 
 @pytest.mark.sources
 @pytest.mark.parametrize("written", range(5))
-def test_a_write_during_the_scan_counts_once(bench: Bench, written: int) -> None:
+def test_a_write_during_the_scan_counts_once(bench: TreeFixture, written: int) -> None:
     """The key is behind, at or ahead of the scan, and is written in the same turn or long before the next step."""
     for turns in (0, 1):
         bench.walk_past(3)
@@ -227,14 +227,14 @@ def test_a_write_during_the_scan_counts_once(bench: Bench, written: int) -> None
         assert bench.exact()
 
 
-def test_a_scan_step_sees_writes_queued_in_its_own_loop_turn(bench: Bench) -> None:
+def test_a_scan_step_sees_writes_queued_in_its_own_loop_turn(bench: TreeFixture) -> None:
     for key in (KEYS[0], KEYS[5], b"\x00\x01\x01b00", b"\x00\x01\x01cx"):
         bench.trees.rebuild(1)
         bench.write(key, b"queued, and not flushed when the first step runs")
         assert bench.exact()
 
 
-def test_a_removal_updates_the_tree(bench: Bench) -> None:
+def test_a_removal_updates_the_tree(bench: TreeFixture) -> None:
     records, commits = bench.node.storage.records, bench.node.storage.commits
     digest = records.previous(KEYS[1])[2]
     done: list[tuple[Any, bool]] = []
@@ -249,7 +249,7 @@ def test_a_removal_updates_the_tree(bench: Bench) -> None:
 
 
 @pytest.mark.sources
-def test_a_removal_during_the_scan_is_counted_correctly(bench: Bench) -> None:
+def test_a_removal_during_the_scan_is_counted_correctly(bench: TreeFixture) -> None:
     records = bench.node.storage.records
     for place in (0, 2, 4):
         bench.walk_past(3) if place < 4 else bench.trees.rebuild(1)
@@ -258,7 +258,7 @@ def test_a_removal_during_the_scan_is_counted_correctly(bench: Bench) -> None:
         bench.fill()
 
 
-def test_the_scan_waits_while_the_disk_has_failed(bench: Bench) -> None:
+def test_the_scan_waits_while_the_disk_has_failed(bench: TreeFixture) -> None:
     bench.trees.rebuild(1)
     bench.node.read_only_mode.enter(Cause.DISK_FAILED, "the disk is full")
     bench.run(5_000)
@@ -271,7 +271,7 @@ def test_the_scan_waits_while_the_disk_has_failed(bench: Bench) -> None:
 
 
 @pytest.mark.sources
-def test_a_scan_step_is_bounded_in_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_step_is_bounded_in_bytes(bench: TreeFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1_000)
     monkeypatch.setattr(trees_module, "STEP_BYTES_MAX", 60)
     bench.walk_past(2)
@@ -283,7 +283,7 @@ def test_a_scan_step_is_bounded_in_bytes(bench: Bench, monkeypatch: pytest.Monke
 
 @pytest.mark.sources
 @pytest.mark.parametrize("walked", [0, 2, 4])
-def test_a_damaged_record_counts_as_absent_wherever_the_scan_is(bench: Bench, walked: int) -> None:
+def test_a_damaged_record_counts_as_absent_wherever_the_scan_is(bench: TreeFixture, walked: int) -> None:
     if walked:
         bench.walk_past(walked)
     bench.damage(KEYS[2])
@@ -296,7 +296,7 @@ def test_a_damaged_record_counts_as_absent_wherever_the_scan_is(bench: Bench, wa
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: Bench, at_once: bool) -> None:
+def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: TreeFixture, at_once: bool) -> None:
     bench.damage(KEYS[2])
     if not at_once:
         assert not bench.read(KEYS[2])
@@ -311,7 +311,7 @@ def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: Benc
     assert bench.exact()
 
 
-def test_a_record_that_can_be_read_again_counts_again(bench: Bench) -> None:
+def test_a_record_that_can_be_read_again_counts_again(bench: TreeFixture) -> None:
     mend = bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     bench.settle()
@@ -322,9 +322,9 @@ def test_a_record_that_can_be_read_again_counts_again(bench: Bench) -> None:
 
 
 def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: TreeFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cached = Bench.__new__(Bench)
+    cached = TreeFixture.__new__(TreeFixture)
     cached.cluster = SmallCluster(1, PARTITIONS, NodeOptions(record_cache_bytes=1 << 20))
     cached.run = cached.cluster.world.run
     cached.fill()
@@ -338,7 +338,9 @@ def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
 
 
 @pytest.mark.sources
-def test_untrackable_amounts_of_damage_only_cause_extra_scans(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untrackable_amounts_of_damage_only_cause_extra_scans(
+    bench: TreeFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(trees_module, "DAMAGED_KEYS_MAX", 2)
     for key in KEYS[:5]:
         bench.damage(key)
@@ -366,19 +368,19 @@ def test_a_bucket_with_another_n_has_trees_of_its_own() -> None:
         assert (before[number], node.trees.schemes()) == ([3], [3, 2])
         assert node.trees.report()["ready"] == PARTITIONS
         assert any(node.trees.root(partition, 2) for partition in range(PARTITIONS))
-        assert differing(node, digests_in(cluster.engines[number])) == []
+        assert mismatched_trees(node, digests_in(cluster.engines[number])) == []
     cluster.put(1, b"s1", b"w", bucket=b"special")
     cluster.world.run(10)
     for number, node in cluster.nodes.items():
-        assert differing(node, digests_in(cluster.engines[number])) == []
+        assert mismatched_trees(node, digests_in(cluster.engines[number])) == []
     cluster.call(lambda reply: cluster.nodes[2].set_bucket(b"special", {"n": "3"}, reply))
     cluster.world.run(200)
     assert [node.trees.schemes() for node in cluster.nodes.values()] == [[3]] * 3
     for number, node in cluster.nodes.items():
-        assert differing(node, digests_in(cluster.engines[number])) == []
+        assert mismatched_trees(node, digests_in(cluster.engines[number])) == []
 
 
-def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: Bench) -> None:
+def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: TreeFixture) -> None:
     cluster = SmallCluster(3, PARTITIONS)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "2", "w": "1"}, reply))
     cluster.world.run(2)
@@ -390,6 +392,6 @@ def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: Bench) -> N
 
 
 @pytest.mark.sources
-def test_a_tree_that_misses_a_removal_is_caught(bench: Bench) -> None:
+def test_a_tree_that_misses_a_removal_is_caught(bench: TreeFixture) -> None:
     with caught("trees-do-not-hear-of-removals"):
         test_a_removal_updates_the_tree(bench)

@@ -17,7 +17,7 @@ from quorate.values.elements.changes import ADD, IF_ABSENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.registers.registers import decode_register, merge_encoded
 from quorate.values.requests import PutRequest
-from tests.unit.conversion_cluster import beside_a_plan
+from tests.unit.conversion_cluster import cluster_with_stalled_plan
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.register_cluster import proposals_to, put, register_cluster, value
 from tests.unit.small_cluster import SmallCluster, messages_of
@@ -73,7 +73,7 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
 
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
 def test_a_write_in_flight_is_not_acknowledged_if_another_was_decided_without_it(change: Any) -> None:
-    cluster = beside_a_plan(3)  # So the empty bucket changes without a plan of its own.
+    cluster = cluster_with_stalled_plan(3)  # So the empty bucket changes without a plan of its own.
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.holds = messages_of(Write)
     answers: list[Any] = []

@@ -22,7 +22,7 @@ from tests.unit.small_cluster import SmallCluster
 INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
 
 
-class Scene:
+class ForwardingScenario:
     """`proposer` is the key's first replica. Clients are connected to `origin`, which is a replica only among three."""
 
     def __init__(self, size: int = 3, **more: Any) -> None:
@@ -62,7 +62,7 @@ class Scene:
 @pytest.mark.parametrize("how", ["kill", "pause", "cut"])
 @pytest.mark.parametrize("after_ms", range(9))
 def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, how: str, after_ms: int) -> None:
-    scene = Scene(size)
+    scene = ForwardingScenario(size)
     for _ in range(150):
         scene.send(INCREMENT)
         scene.send(INCREMENT, scene.second)
@@ -82,7 +82,7 @@ def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, 
     ],
 )
 def test_a_retried_write_does_not_see_its_own_first_attempt(request_: PutRequest, outcomes: Any, after_ms: int) -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.send(request_)
     scene.fail("kill", after_ms)
     assert [(reply.done, reply.outcomes) for reply in scene.replies] == [(True, outcomes)]
@@ -91,7 +91,7 @@ def test_a_retried_write_does_not_see_its_own_first_attempt(request_: PutRequest
 @pytest.mark.parametrize("strings_only", [False, True])
 @pytest.mark.parametrize("after_ms", range(7))
 def test_a_forwarded_ttl_change_reports_the_previous_ttl(after_ms: int, strings_only: bool) -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", b"value", ttl_ms=60_000)
     request = ExpiryRequest(b"b", b"k", 0, strings_only=strings_only)
     scene.cluster.nodes[scene.origin].change_expiry(request, scene.replies.append)
@@ -104,7 +104,7 @@ def test_a_forwarded_ttl_change_reports_the_previous_ttl(after_ms: int, strings_
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("later_writes", [0, 100])
 def test_a_first_attempt_that_arrives_late_is_not_applied(later_writes: int) -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.send(INCREMENT)
     scene.fail("pause", 0)
     for _ in range(later_writes):
@@ -116,7 +116,7 @@ def test_a_first_attempt_that_arrives_late_is_not_applied(later_writes: int) -> 
 @pytest.mark.parametrize(("attempt", "rings_ago"), [(1, 0), (0, 1)], ids=["a repeat", "a late first attempt"])
 def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt: int, rings_ago: int) -> None:
     """It may still serve clients, but registers keep no receipts for it."""
-    scene = Scene()
+    scene = ForwardingScenario()
     version = scene.cluster.nodes[scene.proposer].view.version
     first = Delivery(member=9, incarnation=1, number=1, floor=1, ring_version=version)
     for delivery in (first, replace(first, attempt=attempt, ring_version=version - rings_ago)):
@@ -136,7 +136,7 @@ def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt:
     ],
 )
 def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket, settings, restarts, is_known) -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     cluster = scene.cluster
 
     def change(bucket: bytes, changes: dict[str, str]) -> None:
@@ -163,7 +163,7 @@ def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket,
 
 
 def test_a_refused_retry_also_cancels_the_first_attempt() -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", b"taken")
     scene.send(PutRequest(b"b", b"k", b"mine", condition=IF_ABSENT))
     scene.fail("pause", 0)
@@ -174,7 +174,7 @@ def test_a_refused_retry_also_cancels_the_first_attempt() -> None:
 
 
 def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     for _ in range(2):
         for _ in range(20):
             assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT.changes), PutResult)
@@ -188,7 +188,7 @@ def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> Non
 
 
 def test_a_paused_leader_is_replaced_for_a_node_that_is_no_replica() -> None:
-    scene = Scene(5)
+    scene = ForwardingScenario(5)
     scene.send(INCREMENT)
     scene.cluster.world.run(500)
     scene.send(INCREMENT)
@@ -197,7 +197,7 @@ def test_a_paused_leader_is_replaced_for_a_node_that_is_no_replica() -> None:
 
 
 def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", bytes(REPLIES_BYTES_MAX))
     scene.cluster.world.run(2_000)  # The origin has been idle, and so gets no early reply.
     scene.send(PutRequest(b"b", b"k", changes=(Change(EXCHANGE, b"", b"new"),)))
@@ -207,7 +207,7 @@ def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() ->
 
 
 def test_without_a_majority_the_outcome_is_unknown() -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.send(INCREMENT)
     scene.cluster.kill(scene.second)
     scene.fail("kill", 1)
@@ -216,7 +216,7 @@ def test_without_a_majority_the_outcome_is_unknown() -> None:
 
 @pytest.mark.parametrize("apart_ms", range(4))
 def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: int) -> None:
-    scene = Scene()
+    scene = ForwardingScenario()
     scene.cluster.muted.add(scene.proposer)
     for node in (scene.second, scene.origin):
         scene.cluster.nodes[node].coordinator.put(INCREMENT, scene.replies.append, remaining_ms=1_000)
@@ -229,7 +229,7 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
 def test_a_write_with_a_longer_timeout_outlasts_a_stall_unless_it_has_an_operation_id(
     operation: int, is_done: bool
 ) -> None:
-    scene = Scene(options=NodeOptions(request_timeout_ms=30_000))
+    scene = ForwardingScenario(options=NodeOptions(request_timeout_ms=30_000))
     scene.cluster.put(scene.proposer, b"k", b"first")
     scene.cluster.delay_ms[scene.proposer] = 1_500
     scene.send(PutRequest(b"b", b"k", b"value", operation=operation), scene.proposer)

@@ -24,7 +24,7 @@ KEYS = [b"k%d" % index for index in range(10)]
 LOST_EU = MembershipChange("leave", region="eu", stopped=True)
 
 
-def started(
+def cluster_with_values(
     size: int = 9, regions: Sequence[str] = ("eu", "us", "ap"), named: str = "", **more: Any
 ) -> MembershipCluster:
     """A cluster with values in the conflicts=none bucket `b`."""
@@ -77,7 +77,7 @@ def add_region(cluster: MembershipCluster, region: str, count: int = 3) -> Membe
 
 @pytest.mark.extended
 def test_other_regions_copy_decided_writes_but_do_not_answer_reads() -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     assert same_everywhere(cluster)
     cut_off(cluster, EU)
     assert isinstance(cluster.get(US[0], KEYS[0]), Failure)
@@ -88,7 +88,7 @@ def test_other_regions_copy_decided_writes_but_do_not_answer_reads() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("away", [US, US[:1]])
 def test_hints_deliver_the_last_of_several_writes_to_other_regions(away: Sequence[int]) -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     cut_off(cluster, away)
     for node, value in ((1, b"second"), (4, b"third"), (7, b"last")):
         write(cluster, node, value)
@@ -99,7 +99,7 @@ def test_hints_deliver_the_last_of_several_writes_to_other_regions(away: Sequenc
 
 @pytest.mark.extended
 def test_listings_do_not_use_the_copies_in_other_regions() -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     node = cluster.nodes[US[0]]
     assert sorted(cluster.call(lambda reply: node.keys(KeysRequest(b"b"), reply)).keys) == KEYS
     cut_off(cluster, EU)
@@ -110,7 +110,7 @@ def test_listings_do_not_use_the_copies_in_other_regions() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("node", [EU[0], US[0]])
 def test_restored_records_reach_the_copies_in_other_regions(node: int) -> None:
-    source = started(3, ["eu"])
+    source = cluster_with_values(3, ["eu"])
     records = [(b"b", key, source.bodies(key)[0] or b"") for key in KEYS]
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     set_bucket(cluster, b"b", conflicts="none")
@@ -128,7 +128,7 @@ def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.Monke
     def fail(*arguments: object) -> None:
         raise StorageError("input/output error")
 
-    cluster = started()
+    cluster = cluster_with_values()
     with monkeypatch.context() as patches:
         patches.setattr(cluster.nodes[US[0]].storage.registers, "held", fail)
         write(cluster, 1, b"second")
@@ -137,7 +137,7 @@ def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.Monke
 
 def test_a_deleted_key_is_collected_in_all_regions() -> None:
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
-    cluster = started(6, ("eu", "us"), options=options, anti_entropy=True)
+    cluster = cluster_with_values(6, ("eu", "us"), options=options, anti_entropy=True)
     for key in KEYS:
         assert isinstance(cluster.delete(2, key, None), PutResult)
     cluster.run_until(lambda: not holders(cluster), "tombstones are collected", step_ms=500)
@@ -147,7 +147,7 @@ def test_a_deleted_key_is_collected_in_all_regions() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("named", ["eu", "us,ap"])
 def test_a_bucket_that_names_regions_is_stored_nowhere_else(named: str) -> None:
-    cluster = started(anti_entropy=True)
+    cluster = cluster_with_values(anti_entropy=True)
     set_bucket(cluster, b"b", regions=named)
     cluster.until_steady()
     write(cluster, 3, b"second")
@@ -160,7 +160,7 @@ def test_a_bucket_that_names_regions_is_stored_nowhere_else(named: str) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("forced", [True, False])
 def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(forced: bool) -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     cut_off(cluster, US)
     write(cluster, 1, b"only ap has a copy")
     lose(cluster, EU)
@@ -179,21 +179,21 @@ def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(
 
 @pytest.mark.extended
 def test_a_region_that_is_too_small_does_not_take_over() -> None:
-    cluster = started(7, ("eu", "af", "us", "eu", "us", "eu", "us"))
+    cluster = cluster_with_values(7, ("eu", "af", "us", "eu", "us", "eu", "us"))
     force(cluster, 3, (1, 4, 6))
     check(cluster, b"first")
 
 
 @pytest.mark.extended
 def test_another_region_takes_over_from_one_that_has_too_few_nodes_left() -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     assert losses(force(cluster, 2, EU[:2]))["b"] == "last_writes"
     check(cluster, b"first")
 
 
 @pytest.mark.slow
 def test_force_names_every_bucket_that_loses_anything() -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     for name, changes in {
         b"confined": {"conflicts": "none", "regions": "eu"},
         b"elsewhere": {"conflicts": "none", "regions": "us"},
@@ -215,7 +215,7 @@ def test_force_names_every_bucket_that_loses_anything() -> None:
 
 @pytest.mark.extended
 def test_a_deciding_region_that_lost_all_disks_is_filled_from_the_copies() -> None:
-    cluster = started(anti_entropy=True)
+    cluster = cluster_with_values(anti_entropy=True)
     for number in EU:
         cluster.wipe(number)
     for number in EU:
@@ -227,7 +227,7 @@ def test_a_deciding_region_that_lost_all_disks_is_filled_from_the_copies() -> No
 
 @pytest.mark.extended
 def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() -> None:
-    cluster = started(anti_entropy=True)
+    cluster = cluster_with_values(anti_entropy=True)
     lose(cluster, EU)
     cluster.wipe(US[0])
     cluster.join(US[0])
@@ -252,7 +252,7 @@ def test_a_second_region_gets_copies_and_can_take_over(bucket: bytes) -> None:
 
 @pytest.mark.slow
 def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     cluster.in_haste = False
     cluster.begin(2, MembershipChange("leave", region="eu"))
     for stage in (Stage.READ_OLD, Stage.READ_NEW, None):
@@ -267,7 +267,7 @@ def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
 @pytest.mark.parametrize("aborted", [False, True])
 @pytest.mark.parametrize("named", ["eu", "eu,af"])
 def test_a_region_that_a_bucket_names_is_rebuilt(named: str, aborted: bool) -> None:
-    cluster = started(10, ("eu", "us", "ap") * 3 + ("af",), named)
+    cluster = cluster_with_values(10, ("eu", "us", "ap") * 3 + ("af",), named)
     force(cluster, 2, (*EU, 10))
     write(cluster, 2, b"second")
     cluster.in_haste = False
@@ -288,7 +288,7 @@ def test_a_region_that_a_bucket_names_is_rebuilt(named: str, aborted: bool) -> N
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("region", ["eu", "us"])
 def test_a_region_is_renamed_without_moving_anything(region: str) -> None:
-    cluster = started()
+    cluster = cluster_with_values()
     version = cluster.ring_now().version
     cluster.begin(1, MembershipChange("rename", region=region, by="af"))
     cluster.until_steady()

@@ -25,12 +25,12 @@ from tests.unit.small_cluster import SmallCluster
 SERIALISED = BucketProperties(conflicts="none", strict=True)
 
 
-def a_cluster(size: int = 3, **more: Any) -> SmallCluster:
+def new_cluster(size: int = 3, **more: Any) -> SmallCluster:
     return SmallCluster(size, defaults=SERIALISED, **more)
 
 
 def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     for number, node in enumerate([1, 2, 3, 1, 2, 3]):
         assert isinstance(put(cluster, node, b"%d" % number), PutResult)
         for reader in (1, 2, 3):
@@ -38,7 +38,7 @@ def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None
 
 
 def test_a_put_and_a_get_each_take_one_round_trip() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
     cluster.world.run(50)
@@ -52,7 +52,7 @@ def test_a_put_and_a_get_each_take_one_round_trip() -> None:
 
 
 def test_a_read_asks_a_majority_whatever_r_it_requests() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     first, _, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.cut(first, third)
@@ -62,7 +62,7 @@ def test_a_read_asks_a_majority_whatever_r_it_requests() -> None:
 
 
 def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     refused = put(cluster, 1, b"x", condition=IF_PRESENT)
     assert not refused.done and not refused.before.found
     assert put(cluster, 2, b"1", condition=IF_ABSENT).done
@@ -75,7 +75,7 @@ def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
 
 
 def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     seen = put(cluster, 1, b"5").context
     first = {"context": seen, "condition": IF_UNCHANGED, "operation": 7}
     assert put(cluster, 2, b"6", **first).done
@@ -91,7 +91,7 @@ def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
 
 
 def test_an_attempt_that_arrives_after_another_was_refused_is_not_applied() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     late = {"condition": IF_PRESENT, "operation": 7}
     assert not put(cluster, 1, b"1", **late, repeated=True).done
     put(cluster, 2, b"2")
@@ -105,7 +105,7 @@ def test_an_attempt_that_arrives_after_another_was_refused_is_not_applied() -> N
 
 
 def test_a_retried_delete_of_an_absent_key_does_not_delete_a_later_value() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     assert put(cluster, 1, delete=True, operation=7, repeated=True).done
     put(cluster, 2, b"2")
     put(cluster, 3, delete=True, operation=7)
@@ -113,7 +113,7 @@ def test_a_retried_delete_of_an_absent_key_does_not_delete_a_later_value() -> No
 
 
 def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     put(cluster, 1, b"5", operation=7)
     put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
     seen = put(cluster, 3, b"5", operation=7, repeated=True).context
@@ -122,7 +122,7 @@ def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
 
 
 def test_a_retried_write_has_an_unknown_outcome_if_too_much_was_written_since() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     seen = put(cluster, 1, b"5").context
     for number in range(REGISTER_OPERATIONS_MAX):
         put(cluster, 1 + number % 3, b"6", operation=1 + number)
@@ -135,7 +135,7 @@ def test_a_retried_write_has_an_unknown_outcome_if_too_much_was_written_since() 
 
 
 def test_element_writes_report_exact_counts() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     increment = Change(ADD, COUNTER, 1)
     assert [put(cluster, node, changes=(increment,)).outcomes for node in (1, 2, 3)] == [(1,), (2,), (3,)]
     assert value(cluster, 2) == [b"3"]
@@ -160,7 +160,7 @@ def test_siblings_from_before_a_conversion_are_read_as_the_latest_value() -> Non
 
 
 def test_a_replica_lost_before_the_proposal_is_sent_does_not_count() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     first, other = cluster.preference_list(b"k")[0][:2]
     put(cluster, first, b"1")
 
@@ -173,7 +173,7 @@ def test_a_replica_lost_before_the_proposal_is_sent_does_not_count() -> None:
 
 
 def test_without_a_majority_both_writes_and_reads_fail() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     put(cluster, 1, b"1")
     for other in (2, 3):
         cluster.cut(1, other)
@@ -187,7 +187,7 @@ def test_without_a_majority_both_writes_and_reads_fail() -> None:
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_another_replica_takes_over_when_the_leader_fails(nodes: int) -> None:
-    cluster = a_cluster(nodes)
+    cluster = new_cluster(nodes)
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.kill(first)
@@ -199,7 +199,7 @@ def test_another_replica_takes_over_when_the_leader_fails(nodes: int) -> None:
     assert put(cluster, first, b"3", condition=IF_PRESENT).before is None
 
 
-def known_to_two(cluster: SmallCluster) -> list[int]:
+def put_on_two_replicas(cluster: SmallCluster) -> list[int]:
     """Put a value that the last of the three replicas does not have. Returns them, in their order."""
     replicas = list(cluster.preference_list(b"k")[0])
     put(cluster, replicas[0], b"old")
@@ -221,7 +221,7 @@ def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss:
     # From level 11, a majority goes on after a power failure, and a snapshot must be declared.
     cluster = SmallCluster(3, defaults=defaults, anti_entropy=True, level=10 if loss == "power" else 11)
     snapshot = dict(cluster.engines[cluster.preference_list(b"k")[0][0]].data)
-    first, second, third = known_to_two(cluster)
+    first, second, third = put_on_two_replicas(cluster)
     version = cluster.nodes[second].view.version
     if loss == "damage":
         cluster.apply_tails()
@@ -249,7 +249,7 @@ def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss:
 
 
 def test_a_leaders_term_ends_when_the_ring_version_changes() -> None:
-    cluster = a_cluster()
+    cluster = new_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
     cluster.apply_tails()

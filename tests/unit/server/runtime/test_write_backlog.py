@@ -12,12 +12,12 @@ from quorate.dynamo.requests import PutResult
 from quorate.node.common.parts.write_holds import WAIT_MS_MAX
 from quorate.server.runtime.compactor import READ_ONLY_AT, SLOW_DOWN_AT, limit_writes
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.damage import quick_folder
+from tests.guarantees.support.damage import ram_folder
 from tests.unit.small_cluster import SmallCluster
 
 
 def test_writes_are_refused_before_the_backlog_makes_rocksdb_stall() -> None:
-    for folder in quick_folder():
+    for folder in ram_folder():
         with closing(RocksDbEngine(folder, lambda callback: None)) as engine:
             data = engine._families[Space.DATA]
             data.set_options({"level0_file_num_compaction_trigger": "48"})  # Compactions fall behind.

@@ -10,7 +10,7 @@ from tests.unit.small_cluster import SmallCluster
 ONE_WAY_MS = 100
 
 
-class Repeating(SmallCluster):
+class DuplicatingCluster(SmallCluster):
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         super().transmit(sender, target, message)
         if isinstance(message, ReadReply) and not message.body:
@@ -18,7 +18,7 @@ class Repeating(SmallCluster):
 
 
 def test_a_duplicate_answer_does_not_make_a_distant_member_seem_near() -> None:
-    cluster = Repeating(3)
+    cluster = DuplicatingCluster(3)
     cluster.muted = {3}
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     cluster.muted = set()

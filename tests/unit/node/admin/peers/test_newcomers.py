@@ -17,7 +17,7 @@ from tests.unit.small_cluster import member
 NOBODY = 99
 
 
-class Intruder(MembershipCluster):
+class ClusterWithIntruder(MembershipCluster):
     """A cluster with an unknown peer that has the membership key. Messages to that peer are collected in `answers`."""
 
     def connect_intruder(self, number: int = 1) -> None:
@@ -48,7 +48,7 @@ class Intruder(MembershipCluster):
 
 
 def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
-    cluster = Intruder()
+    cluster = ClusterWithIntruder()
     assert isinstance(cluster.put(1, b"alice", b"4111-1111"), PutResult)
     cluster.connect_intruder()
     for version in (1, 2):
@@ -60,7 +60,7 @@ def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
 
 
 def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
-    cluster = Intruder()
+    cluster = ClusterWithIntruder()
     cluster.connect_intruder()
     forged = cluster.forged()
     base = cluster.nodes[1].rings.chain.confirmed
@@ -72,7 +72,7 @@ def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
 
 def test_a_newcomers_ring_is_trusted_by_a_node_that_reaches_no_member() -> None:
     """All members that the node knows may have left while it was away."""
-    cluster = Intruder()
+    cluster = ClusterWithIntruder()
     cluster.connect_intruder()
     cluster.kill(2)
     cluster.kill(3)

@@ -10,7 +10,7 @@ from quorate.interface.store import MembershipChange
 from tests.unit.membership_cluster import MembershipCluster
 
 
-def moved(cluster: MembershipCluster, number: int) -> None:
+def restart_at_new_address(cluster: MembershipCluster, number: int) -> None:
     """Restart the node at other addresses."""
     cluster.kill(number)
     cluster.own[number] = msgspec.structs.replace(
@@ -25,7 +25,7 @@ def moved(cluster: MembershipCluster, number: int) -> None:
 def test_the_ring_records_a_members_new_address() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
-    moved(cluster, 2)
+    restart_at_new_address(cluster, 2)
     cluster.run_until(lambda: all(node.ring().version == 2 for node in cluster.nodes.values()), "it is told to all")
     ring = cluster.nodes[1].ring()
     assert ring.member(2) == cluster.own[2]
@@ -46,7 +46,7 @@ def test_a_new_address_is_recorded_as_soon_as_there_is_a_majority() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(1)
     cluster.kill(3)
-    moved(cluster, 2)
+    restart_at_new_address(cluster, 2)
     cluster.world.run(120_000)
     assert cluster.nodes[2].ring().version == 1
     report = cluster.nodes[2].report()
@@ -63,7 +63,7 @@ def test_a_member_moves_during_a_plan() -> None:
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.until_stage(Stage.READ_OLD)
-    moved(cluster, 2)
+    restart_at_new_address(cluster, 2)
     cluster.until_steady()
     cluster.check_all()
     ring = cluster.ring_now()

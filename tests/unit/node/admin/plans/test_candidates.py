@@ -70,7 +70,7 @@ def test_values_exactly_at_the_limits_are_accepted() -> None:
     assert len(waiting(cluster)) == 4
 
 
-def ask_for_a_place(cluster: MembershipCluster, name: str) -> CandidacyReply:
+def ask_for_identity(cluster: MembershipCluster, name: str) -> CandidacyReply:
     """Return n1's answer to a node with an empty disk and the name of a member."""
     reply: CandidacyReply = cluster.call(lambda answer: cluster.nodes[1].on_candidacy(candidacy(name=name), answer))
     return reply
@@ -80,7 +80,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
     cluster = MembershipCluster(3)
     cluster.kill(2)
     cluster.world.run(5_000)
-    reply = ask_for_a_place(cluster, "n2")
+    reply = ask_for_identity(cluster, "n2")
     assert (reply.refused, reply.waits_for, reply.returns_as) == ("", "", cluster.own[2].id)
     assert waiting(cluster) == [], "no operator has to accept it"
 
@@ -90,7 +90,7 @@ def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
     cluster = MembershipCluster(3)
     cluster.cut(1, 2)
     cluster.world.run(5_000)
-    reply = ask_for_a_place(cluster, "n2")
+    reply = ask_for_identity(cluster, "n2")
     assert "'n2' is running at 127.0.0.1:7602 and answered n3 just now" in reply.refused
     assert reply.returns_as == ""
 
@@ -101,7 +101,7 @@ def test_a_minority_cannot_restore_a_members_identity() -> None:
     for number in (3, 4, 5):
         cluster.kill(number)
     cluster.world.run(5_000)
-    reply = ask_for_a_place(cluster, "n3")
+    reply = ask_for_identity(cluster, "n3")
     assert (reply.refused, reply.returns_as) == ("", "")
     assert "2 of the 4 other members can be reached" in reply.waits_for
     assert "quorate force --lost n3 --lost n4 --lost n5" in reply.waits_for
@@ -113,13 +113,13 @@ def test_a_members_identity_is_not_restored_during_a_network_partition() -> None
     cluster.kill(4)
     cluster.kill(5)
     cluster.world.run(5_000)
-    reply = ask_for_a_place(cluster, "n4")
+    reply = ask_for_identity(cluster, "n4")
     assert (reply.refused, reply.returns_as) == ("", "")
     assert "n5 cannot be reached either" in reply.waits_for
     assert "`quorate leave n5 --stopped`" in reply.waits_for
     cluster.come_back(5)
     cluster.world.run(5_000)
-    assert ask_for_a_place(cluster, "n4").returns_as == cluster.own[4].id
+    assert ask_for_identity(cluster, "n4").returns_as == cluster.own[4].id
 
 
 def test_a_member_that_still_asks_to_join_gets_the_ring_and_is_not_recorded() -> None:

@@ -14,7 +14,7 @@ from tests.unit.membership_cluster import MembershipCluster
 LEAVE = MembershipChange("leave", "n2")
 
 
-def stocked(size: int, **more: object) -> MembershipCluster:
+def cluster_with_data(size: int, **more: object) -> MembershipCluster:
     cluster = MembershipCluster(size, **more)
     cluster.stock()
     return cluster
@@ -22,7 +22,7 @@ def stocked(size: int, **more: object) -> MembershipCluster:
 
 @pytest.mark.extended
 def test_a_leaving_member_exits_when_it_is_no_longer_needed() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     cluster.begin(2, LEAVE)
     cluster.run_until(lambda: cluster.ended == [2], "it says that it has nothing more to do")
     cluster.check_all()
@@ -31,7 +31,7 @@ def test_a_leaving_member_exits_when_it_is_no_longer_needed() -> None:
 
 
 def test_a_member_that_has_stopped_leaves_without_being_waited_for() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     cluster.kill(2)
     cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
     cluster.check_all()
@@ -40,7 +40,7 @@ def test_a_member_that_has_stopped_leaves_without_being_waited_for() -> None:
 
 @pytest.mark.extended
 def test_a_removed_node_that_returns_is_not_a_member_and_exits() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     cluster.kill(2)
     cluster.begin(1, MembershipChange("leave", "n2", stopped=True))
     cluster.check_agreement()
@@ -52,7 +52,7 @@ def test_a_removed_node_that_returns_is_not_a_member_and_exits() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stopped", [False, True])
 def test_a_member_is_replaced(stopped: bool) -> None:
-    cluster = stocked(3)
+    cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     if stopped:
         cluster.kill(2)
@@ -67,7 +67,7 @@ def test_a_member_is_replaced(stopped: bool) -> None:
 
 def test_a_change_that_gets_no_votes_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planning can stall a busy node until its peers disconnect. If each attempt planned again, none would succeed."""
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     change = MembershipChange("weight", "n2", weight=3)
     plan_id = cluster.plan(1, change)["id"]
     reconfiguration = cluster.nodes[1].ring_service.reconfiguration
@@ -89,7 +89,7 @@ def test_a_change_that_gets_no_votes_at_first_is_not_planned_again(monkeypatch: 
 
 @pytest.mark.extended
 def test_a_weight_change_moves_tokens_and_keeps_the_members() -> None:
-    cluster = stocked(5)
+    cluster = cluster_with_data(5)
     owned = cluster.ring.owners.count(2)
     cluster.begin(3, MembershipChange("weight", "n2", weight=3))
     cluster.check_all()
@@ -100,7 +100,7 @@ def test_a_weight_change_moves_tokens_and_keeps_the_members() -> None:
 
 @pytest.mark.slow
 def test_a_zone_change_moves_replicas_and_keeps_the_tokens() -> None:
-    cluster = stocked(6)
+    cluster = cluster_with_data(6)
     for name, zone in (("n2", "b"), ("n4", "b"), ("n6", "c")):
         cluster.begin(3, MembershipChange("relocate", name, zone=zone))
         cluster.check_all()
@@ -148,7 +148,7 @@ def test_a_weight_that_moves_no_replica_takes_one_ring_version() -> None:
 
 @pytest.mark.extended
 def test_a_plan_can_be_aborted_while_reads_use_the_old_replicas() -> None:
-    cluster = stocked(3)
+    cluster = cluster_with_data(3)
     candidate = cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_stage(Stage.CONNECT)
@@ -166,7 +166,7 @@ def test_a_plan_can_be_aborted_while_reads_use_the_old_replicas() -> None:
 
 @pytest.mark.extended
 def test_a_newcomer_whose_plan_was_aborted_exits() -> None:
-    cluster = stocked(3)
+    cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.run_until(lambda: 4 in cluster.nodes, "it enters")
@@ -182,7 +182,7 @@ def test_a_newcomer_whose_plan_was_aborted_exits() -> None:
 
 
 def test_writes_during_an_aborted_plan_are_not_lost() -> None:
-    cluster = stocked(3)
+    cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_stage(Stage.READ_OLD)
@@ -197,7 +197,7 @@ def test_writes_during_an_aborted_plan_are_not_lost() -> None:
 
 @pytest.mark.extended
 def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
-    cluster = stocked(3)
+    cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_stage(Stage.READ_NEW)
@@ -210,7 +210,7 @@ def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
 
 
 def test_previewing_a_plan_changes_nothing() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     document = cluster.plan(1, LEAVE)
     assert document["id"] == cluster.plan(3, LEAVE)["id"], "every member makes the same plan"
     assert all(node.ring() == cluster.ring for node in cluster.nodes.values())

@@ -18,7 +18,7 @@ STARTS_AFTER_MS = 3_000
 """The time that the joining node takes to open its store."""
 
 
-class SlowStarts(MembershipCluster):
+class SlowStartCluster(MembershipCluster):
     """A cluster whose joining nodes take a while to start serving."""
 
     starting = 0
@@ -30,9 +30,9 @@ class SlowStarts(MembershipCluster):
         self.starting = own.number
 
 
-def invited(number: int = 2) -> SlowStarts:
+def begin_first_join(number: int = 2) -> SlowStartCluster:
     """One node with data, and a plan that has just begun to add a second."""
-    cluster = SlowStarts(1)
+    cluster = SlowStartCluster(1)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
     cluster.wait_to_join(number)
@@ -40,7 +40,7 @@ def invited(number: int = 2) -> SlowStarts:
     return cluster
 
 
-def write_while(cluster: SlowStarts, goes_on: Callable[[], bool]) -> int:
+def write_while(cluster: SlowStartCluster, goes_on: Callable[[], bool]) -> int:
     """Write and read one key after another while `goes_on()`, and return the number of keys."""
     count = 0
     while goes_on():
@@ -55,7 +55,7 @@ def write_while(cluster: SlowStarts, goes_on: Callable[[], bool]) -> int:
 
 @pytest.mark.extended
 def test_writes_go_on_while_the_second_node_starts_and_joins() -> None:
-    cluster = invited()
+    cluster = begin_first_join()
     starts_ms = cluster.world.now_ms + STARTS_AFTER_MS
     assert write_while(cluster, lambda: cluster.world.now_ms < starts_ms) > 100
     assert cluster.starting == 2 and not cluster.steady()
@@ -68,7 +68,7 @@ def test_writes_go_on_while_the_second_node_starts_and_joins() -> None:
 
 @pytest.mark.slow
 def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
-    cluster = invited()
+    cluster = begin_first_join()
     cluster.world.run(30_000)
     assert cluster.stage(1) == Stage.CONNECT
     document = cluster.call(cluster.nodes[1].transfers).document
@@ -86,7 +86,7 @@ def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
 
 def test_a_newcomer_that_dies_later_is_named_with_advice(caplog: pytest.LogCaptureFixture) -> None:
     """The joining node may hold a write by then, so only the operator may abort."""
-    cluster = invited()
+    cluster = begin_first_join()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")
     cluster.in_haste = False
     cluster.join(2, newborn=True)

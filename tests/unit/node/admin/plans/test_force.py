@@ -9,7 +9,7 @@ from quorate.metadata.placement.stages import FORCED_VERSIONS
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
-def survivor() -> MembershipCluster:
+def cluster_with_one_survivor() -> MembershipCluster:
     """Return a cluster of three in which only one member is left."""
     cluster = MembershipCluster(3)
     cluster.stock()
@@ -24,7 +24,7 @@ def force(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin | Fai
 
 
 def test_nothing_is_decided_without_a_majority_and_the_error_explains_that() -> None:
-    cluster = survivor()
+    cluster = cluster_with_one_survivor()
     answers: list[Admin | Failure] = []
     cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, answers.append)
     cluster.run_until(lambda: bool(answers), "it gives up", 180_000, 100)
@@ -34,7 +34,7 @@ def test_nothing_is_decided_without_a_majority_and_the_error_explains_that() -> 
 
 
 def test_the_last_of_three_nodes_continues_alone_with_all_its_data() -> None:
-    cluster = survivor()
+    cluster = cluster_with_one_survivor()
     assert isinstance(force(cluster, 1, ["n2", "n3"]), Admin)
     cluster.until_steady()
     ring = cluster.nodes[1].ring()
@@ -49,7 +49,7 @@ def test_the_last_of_three_nodes_continues_alone_with_all_its_data() -> None:
 
 
 def test_members_that_were_forced_out_return_as_non_members() -> None:
-    cluster = survivor()
+    cluster = cluster_with_one_survivor()
     force(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
     for number in (2, 3):
@@ -64,7 +64,7 @@ def test_members_that_were_forced_out_return_as_non_members() -> None:
 
 
 def test_new_members_join_the_survivor() -> None:
-    cluster = survivor()
+    cluster = cluster_with_one_survivor()
     force(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
     for index in (4, 5):
@@ -93,7 +93,7 @@ def test_one_of_the_survivors_forces_and_the_others_follow() -> None:
 
 
 def test_an_invalid_force_is_refused() -> None:
-    cluster = survivor()
+    cluster = cluster_with_one_survivor()
     for lost, reason in (
         (["n1"], "Run the command on another node"),
         ([], "name the members"),

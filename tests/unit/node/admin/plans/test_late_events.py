@@ -33,7 +33,7 @@ def set_ttl(cluster: MembershipCluster, node: int, ttl: int) -> None:
     assert isinstance(result, Admin), result
 
 
-def decided(size: int) -> MembershipCluster:
+def cluster_after_a_decision(size: int) -> MembershipCluster:
     """A cluster that has decided on a ring, so that none of its members is new any more."""
     cluster = MembershipCluster(size)
     set_ttl(cluster, 1, 3)
@@ -137,7 +137,7 @@ def test_a_node_requests_the_ring_again_immediately_when_it_needs_a_newer_one() 
 
 
 def test_a_member_that_a_forced_ring_has_overtaken_recovers_again() -> None:
-    cluster = decided(5)
+    cluster = cluster_after_a_decision(5)
     cluster.world.run(4 * ASK_INTERVAL_MS)
     assert memory(cluster, 2) == Memory.RECOVERED
     ledger = cluster.nodes[2].rings.chain._ledger
@@ -152,7 +152,7 @@ def test_a_member_that_a_forced_ring_has_overtaken_recovers_again() -> None:
 
 def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progress() -> None:
     """A voter's earlier answer does not count if another voter was counting votes at that time."""
-    cluster = decided(3)
+    cluster = cluster_after_a_decision(3)
     transmit = cluster.transmit
     counting = 0
 

@@ -140,7 +140,7 @@ def test_a_plan_survives_the_death_of_a_stages_proposer_after_each_message(messa
     cluster.check_all()
 
 
-def deaf_and_once_only(monkeypatch: pytest.MonkeyPatch, cluster: MembershipCluster) -> list[int]:
+def propose_without_votes(monkeypatch: pytest.MonkeyPatch, cluster: MembershipCluster) -> list[int]:
     """Drop all votes for n1, and give it a change that is valid only once. Returns the versions on which it was
     tried."""
     decisions = cluster.nodes[1].ring_service.decisions
@@ -171,7 +171,7 @@ def test_a_change_that_another_proposer_completes_is_not_reported_as_refused(
 ) -> None:
     """n1 receives no votes, and n2 completes n1's proposal. n1 must report success, and not apply its change again."""
     cluster = MembershipCluster(3)
-    tried = deaf_and_once_only(monkeypatch, cluster)
+    tried = propose_without_votes(monkeypatch, cluster)
     answers: dict[int, Admin | Failure] = {}
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, lambda reply: answers.update({1: reply}))
     cluster.run_until(lambda: cluster.nodes[3].rings.chain.undecided_ring is not None, "it is voted for")
@@ -188,7 +188,7 @@ def test_a_change_is_reported_as_done_only_once_its_ring_is_durable(
     """n2 completes n1's proposal while n1's disk is slow. n1 must report success only once that ring is durable on
     it."""
     cluster, answers = MembershipCluster(3), list[Admin | Failure]()
-    tried = deaf_and_once_only(monkeypatch, cluster)
+    tried = propose_without_votes(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
     cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")
@@ -209,7 +209,7 @@ def test_a_decided_change_that_the_disk_refuses_has_an_unknown_outcome(monkeypat
     """n1 hears that its change was decided, and then its disk fails. The other members use the new ring, and n1 does
     not."""
     cluster, answers = MembershipCluster(3), list[Admin | Failure]()
-    deaf_and_once_only(monkeypatch, cluster)
+    propose_without_votes(monkeypatch, cluster)
     cluster.nodes[1].set_bucket(b"first", {"ttl": "7"}, answers.append)
     chains = {number: cluster.nodes[number].rings.chain for number in cluster.nodes}
     cluster.run_until(lambda: None not in {chain.undecided_ring for chain in chains.values()}, "all have voted for it")

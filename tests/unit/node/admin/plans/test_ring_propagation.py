@@ -16,7 +16,7 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
 from tests.unit.membership_cluster import KEYS, MembershipCluster
-from tests.unit.tree_twin import digests_in
+from tests.unit.tree_model import digests_in
 
 
 def test_gossip_spreads_a_ring_that_no_node_announced() -> None:

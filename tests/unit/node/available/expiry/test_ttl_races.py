@@ -11,7 +11,7 @@ from quorate.data.database import Database
 from quorate.data.session import Session as DataSession
 from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP, PATCH, Change, are_possible, patch
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import RedisCluster, apart, on_numbered_key, race, tagged_cluster
+from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
 CREATIONS = ["SET @ 1", "SET @ 1 EX 500", "KV.PUT @ 1 TTL 500", "INCR @", "INCR @; EXPIRE @ 500", "SET @ 0; INCR @"]
 EDITS = {
@@ -34,7 +34,7 @@ def state(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
 def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(properties: str) -> None:
     cluster = tagged_cluster(properties)
     cases = list(product(CREATIONS, CHANGES, EDITS))[:: 1 if "lww" in properties else 3]
-    apart(cluster, cases)
+    write_on_both_sides(cluster, cases)
     found = {case: state(cluster, number) for number, case in enumerate(cases)}
     assert found == {case: (EDITS[case[2]], CHANGES[case[1]]) for case in cases}
 
@@ -57,14 +57,16 @@ def test_ttls_merge_after_longer_histories_on_both_sides(conflicts: str) -> None
         ("SET @ a EX 100", "GET @", "PEXPIRE @ 5; wait 10; APPEND @ b"): (b"b", -1),
     }
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    apart(cluster, list(expected), wait_ms=2_500)
+    write_on_both_sides(cluster, list(expected), wait_ms=2_500)
     assert {case: state(cluster, number) for number, case in enumerate(expected)} == expected
 
 
 def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() -> None:
     cluster = tagged_cluster()
     late = "APPEND @ b; APPEND @ c; EXPIRE @ 100"
-    apart(cluster, [("SET @ a EX 2", "PERSIST @", late), ("APPEND @ a; EXPIRE @ 2; APPEND @ a", "GET @", late)], 2_500)
+    write_on_both_sides(
+        cluster, [("SET @ a EX 2", "PERSIST @", late), ("APPEND @ a; EXPIRE @ 2; APPEND @ a", "GET @", late)], 2_500
+    )
     shown = [
         [row[0] for row in cluster.call(cluster.second, on_numbered_key(number, "KV.GET @"))[1]] for number in (0, 1)
     ]
@@ -193,7 +195,7 @@ def test_a_pop_after_the_expiry_keeps_a_value_that_was_extended_elsewhere(confli
         (f"SADD @ {members}; EXPIRE @ 2", "INCR @; GETDEL @", "SCARD @"): 2_000,
     }
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    apart(cluster, [(creation, change, take) for creation, take, _ in expected], wait_ms=2_500)
+    write_on_both_sides(cluster, [(creation, change, take) for creation, take, _ in expected], wait_ms=2_500)
     found = {
         case: cluster.call(cluster.second, on_numbered_key(number, case[2])) for number, case in enumerate(expected)
     }

@@ -23,22 +23,29 @@ from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.requests import ForwardPut
 from quorate_testing.sim.mutants.registry import planted
 from tests.planted_bugs import caught
+from tests.unit.pop_faults import (
+    TAKES,
+    change_after_each_prepare,
+    faults_of,
+    left_in_doubt,
+    taken_in,
+    work_through_faults,
+)
 from tests.unit.redis_cluster import (
     AP,
     EU,
     US,
     RedisCluster,
     Regions,
-    disagree,
+    cut_between_coordinators,
     drop,
-    flat,
+    flatten,
     hold_back,
     on_key,
     reply_of,
     send,
     tagged_cluster,
 )
-from tests.unit.takes import TAKES, change_after_each_prepare, faults_of, left_in_doubt, taken_in, work_through_faults
 
 
 @pytest.mark.slow
@@ -60,7 +67,7 @@ def test_a_pops_outcome_is_known_whenever_a_fault_begins(creation: str, take: st
             reply = reply_of(cluster, client)
             stays = cluster.call(node, on_key("wait 1500; EXISTS @"))
             is_refused = str(reply).startswith("UNAVAILABLE")
-            assert stays == is_refused and (is_refused or flat(reply) == wanted), (name, delay_ms, reply)
+            assert stays == is_refused and (is_refused or flatten(reply) == wanted), (name, delay_ms, reply)
         assert replies, "the faults have met every step"
     assert cluster.counter("takes_in_doubt")
 
@@ -97,7 +104,7 @@ def test_a_pop_gets_only_data_that_no_other_client_got(conflicts, creation, take
     client = left_in_doubt(cluster, take)
     assert not isinstance(cluster.call(cluster.second, on_key(meanwhile)), Exception)
     cluster.heal()
-    assert flat(reply_of(cluster, client)) == wanted
+    assert flatten(reply_of(cluster, client)) == wanted
 
 
 @pytest.mark.extended
@@ -126,7 +133,7 @@ def test_getdels_in_two_regions_return_each_increment_once() -> None:
 def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
     cluster, members = tagged_cluster(), sorted(b"m%d" % number for number in range(3_000))
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     let_go = hold_back(cluster, cluster.first, Write)
     late = send(cluster, cluster.first, on_key("SPOP @ 1400"))
     early = cluster.call(cluster.second, on_key("wait 300; SPOP @ 1400"))
@@ -261,7 +268,7 @@ def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(c
         return isinstance(message, TakePrepareReply) or (isinstance(message, Write) and not message.id)  # A repair.
 
     end = drop(cluster, is_dropped)
-    assert flat(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
+    assert flatten(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
     assert cluster.counter("takes_in_doubt")
     cluster.come_back(cluster.first)
     assert cluster.call(cluster.first, on_key("wait 3000; EXISTS @")) == 0
@@ -269,7 +276,7 @@ def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(c
 
 def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
     cluster, late = tagged_cluster("w=1"), []
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
     cluster.call(cluster.second, on_key("SET @ job"))
     client = send(cluster, cluster.second, on_key("GETDEL @"))
@@ -318,7 +325,7 @@ def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wante
     """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     let_go = busy(cluster)
     editor, origin_node = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
     cluster.world.run(10)
@@ -384,7 +391,7 @@ def assert_each_job_once(cluster: RedisCluster, seed: int) -> None:
     cluster.call(1, on_key(f"ZADD @ {b' '.join(b'1 ' + job for job in jobs).decode()}; wait 1000; PING"))
     replies = work_through_faults(cluster, seed, take)
     assert not [one for one in replies if str(one).startswith("UNKNOWN")]
-    found = [part for part in flat([replies, cluster.call(1, on_key("ZRANGE @ 0 -1"))]) if part in jobs]
+    found = [part for part in flatten([replies, cluster.call(1, on_key("ZRANGE @ 0 -1"))]) if part in jobs]
     assert Counter(found) == Counter(jobs)
 
 

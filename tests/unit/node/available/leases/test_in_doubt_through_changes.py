@@ -10,9 +10,9 @@ import pytest
 
 from quorate.interface.store import Admin, MembershipChange
 from quorate.node.available.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
+from tests.unit.pop_faults import left_in_doubt, taken_in
 from tests.unit.redis_cluster import RedisCluster, drop, on_key, reply_of, send, tagged_cluster
 from tests.unit.resp_session import Session
-from tests.unit.takes import left_in_doubt, taken_in
 
 
 def cut_off_with_prepare(cluster: RedisCluster) -> Session:

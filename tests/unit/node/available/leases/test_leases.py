@@ -13,7 +13,7 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.leases.messages import LeaseAsk
 from quorate.replica.lease_table import EXPIRE, HOLD_MS, KEPT_MS, MOVE, NEXT_MS, WRITE, Grant, LeaseTable
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.redis_cluster import RedisCluster, disagree, hold_back, race, send, tagged_cluster
+from tests.unit.redis_cluster import RedisCluster, cut_between_coordinators, hold_back, race, send, tagged_cluster
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def append_everywhere(cluster: RedisCluster, nodes: list[int], duration_ms: int)
 @pytest.mark.parametrize("properties", ["conflicts=lww", "conflicts=lww r=1 w=1", "conflicts=siblings"])
 def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) -> None:
     cluster = tagged_cluster(properties)
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     replies = append_everywhere(cluster, [cluster.first, cluster.second], 100)
     assert all(isinstance(reply, int) for reply in replies.values()) and len(set(replies.values())) == len(replies)
     assert_each_once(cluster, replies)
@@ -52,7 +52,7 @@ def test_two_coordinators_append_in_turn_and_neither_starves(properties: str) ->
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("back_ms", [10, 11, 12])
 def test_no_append_is_lost_while_a_link_heals(cluster: RedisCluster, back_ms: int) -> None:
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     cluster.world.at(back_ms, cluster.heal)
     replies = append_everywhere(cluster, list(cluster.nodes), 30)
     assert all(isinstance(reply, int) for reply in replies.values())
@@ -104,7 +104,7 @@ def test_no_append_is_lost_while_the_first_replica_leaves(cluster: RedisCluster)
 def test_pops_at_two_coordinators_return_a_value_once(
     cluster: RedisCluster, creation: str, take: str, value: Any
 ) -> None:
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     for delay_ms in range(4):
         cluster.call(cluster.first, f"DEL b:{{k}}; {creation}")
         assert race(cluster, (0, cluster.first, take), (delay_ms, cluster.second, take)).count(value) == 1
@@ -112,7 +112,7 @@ def test_pops_at_two_coordinators_return_a_value_once(
 
 @pytest.mark.extended
 def test_a_move_blocks_writes_at_another_coordinator(cluster: RedisCluster) -> None:
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     for delay_ms in range(0, 16, 2):
         cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
         _, taken = race(cluster, (2, cluster.first, "RENAME b:{k} b:{k}to"), (delay_ms, cluster.second, "GETDEL b:{k}"))
@@ -124,7 +124,7 @@ def test_a_move_blocks_writes_at_another_coordinator(cluster: RedisCluster) -> N
 def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster: RedisCluster, skew_ms: int) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     cluster.ports[cluster.first].skew_ms += skew_ms
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     let_go = hold_back(cluster, cluster.first, Write)
     late = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(10)
@@ -203,7 +203,7 @@ def test_a_move_waits_for_the_ttl_that_another_coordinator_gives_to_elements(
     cluster: RedisCluster, creation: str
 ) -> None:
     cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
-    disagree(cluster)
+    cut_between_coordinators(cluster)
     let_go = hold_back(cluster, cluster.second, Write)
     cluster.world.at(50, let_go)
     replies = race(cluster, (0, cluster.second, "EXPIRE b:{k} 100"), (20, cluster.first, "RENAME b:{k} b:{k}to"))

@@ -15,17 +15,17 @@ from tests.unit.element_changes import (
     TIMEOUT_MS,
     add,
     assert_equal_copies,
-    behind,
     change,
     held,
     increment,
     remove,
     stored,
+    write_while_cut_off,
 )
 from tests.unit.small_cluster import SmallCluster
 
 
-def write_side_by_side(cluster: SmallCluster, node: int, *requests: tuple[Change, ...]) -> list[Any]:
+def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change, ...]) -> list[Any]:
     """Several requests at once: all but the first wait, and are done as one event."""
     results: list[Any] = []
     for changes in requests:
@@ -40,7 +40,7 @@ def test_a_second_round_keeps_the_increments_of_its_coordinator() -> None:
     cluster = SmallCluster()
     for _ in range(5):
         change(cluster, 1, increment())
-    behind(cluster, 1, increment())
+    write_while_cut_off(cluster, 1, increment())
     assert change(cluster, 1, increment()) == [7]
     assert held(cluster, 2) == b"7"
     assert_equal_copies(cluster)
@@ -49,7 +49,7 @@ def test_a_second_round_keeps_the_increments_of_its_coordinator() -> None:
 def test_a_second_round_that_refuses_a_change_keeps_the_old_value() -> None:
     cluster = SmallCluster()
     change(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(3.0)))
-    behind(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
+    write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
     assert change(cluster, 1, Change(ASSIGN, SORTED_SET + b"m", score_of(5), IF_GREATER)) == [None]
     assert held(cluster) == {b"m": 13.0}
     assert_equal_copies(cluster)
@@ -59,7 +59,7 @@ def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
     change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
-    behind(cluster, 1, add(b"y"))
+    write_while_cut_off(cluster, 1, add(b"y"))
     assert change(cluster, 1, remove(b"x")) == [1]
     assert held(cluster) == {b"y": None}
     cluster.world.run(10_000)
@@ -71,7 +71,7 @@ def test_a_refused_write_restores_what_it_had_cleared() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
-    results = write_side_by_side(cluster, 1, (add(b"a"),), too_large, (add(b"b"),))
+    results = write_concurrently(cluster, 1, (add(b"a"),), too_large, (add(b"b"),))
     assert [isinstance(result, Failure) for result in results] == [False, True, False]
     assert set(held(cluster)) == {b"a", b"b", *[b"%d" % number for number in range(10)]}
 

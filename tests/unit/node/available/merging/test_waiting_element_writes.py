@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, SET
 from quorate.values.requests import PutRequest
-from tests.unit.element_changes import TIMEOUT_MS, add, behind, change, field, held, increment
+from tests.unit.element_changes import TIMEOUT_MS, add, change, field, held, increment, write_while_cut_off
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -56,7 +56,7 @@ def test_a_queued_write_sees_earlier_writes_even_while_others_keep_writing(gap_m
     """Node 1 has missed that the lock was taken and the job done. While it writes, another node writes too."""
     cluster = SmallCluster()
     change(cluster, 1, field(b"job", b"open"))
-    behind(cluster, 1, field(b"lock", b"theirs"), Change(REMOVE, HASH + b"job"))
+    write_while_cut_off(cluster, 1, field(b"lock", b"theirs"), Change(REMOVE, HASH + b"job"))
     cluster.delay_ms = {1: 5}
     results: list[Any] = []
     wanted = (Change(ASSIGN, HASH + b"lock", b"mine", IF_ABSENT), Change(REMOVE, HASH + b"job"), field(b"lock", b"x"))
@@ -107,6 +107,6 @@ def test_a_fast_clock_does_not_reorder_an_earlier_value_after_a_later_one() -> N
     cluster = SmallCluster()
     change(cluster, 1, field(b"other", b""))
     cluster.ports[2].skew_ms = 500
-    behind(cluster, 1, field(b"lock", b"theirs"))
+    write_while_cut_off(cluster, 1, field(b"lock", b"theirs"))
     assert change(cluster, 1, Change(ASSIGN, HASH + b"lock", b"mine", IF_ABSENT)) == [None]
     assert held(cluster) == {b"lock": b"theirs", b"other": b""}

@@ -24,7 +24,7 @@ LEAVE = MembershipChange("leave", "n5")
 BROKEN = StorageError("EIO: input/output error")
 
 
-def behind(change: MembershipChange = LEAVE, finished: bool = False) -> MembershipCluster:
+def cluster_with_lagging_node(change: MembershipChange = LEAVE, finished: bool = False) -> MembershipCluster:
     """Return a cluster in which `LAGGARD` reconnects just now, after missing the start of a plan, or all of it."""
     cluster = MembershipCluster(5)
     cluster.stock()
@@ -47,7 +47,7 @@ def behind(change: MembershipChange = LEAVE, finished: bool = False) -> Membersh
     return cluster
 
 
-def said_by(cluster: MembershipCluster, number: int, kind: type[Any]) -> list[Any]:
+def messages_from(cluster: MembershipCluster, number: int, kind: type[Any]) -> list[Any]:
     return [message for sender, _, message in cluster.sent if sender == number and isinstance(message, kind)]
 
 
@@ -56,7 +56,7 @@ def said_by(cluster: MembershipCluster, number: int, kind: type[Any]) -> list[An
 @pytest.mark.parametrize("coordinates", [True, False])
 @pytest.mark.parametrize("what", ["get", "put"])
 def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(what: str, coordinates: bool) -> None:
-    cluster = behind()
+    cluster = cluster_with_lagging_node()
     keys = [key for key in KEYS if (LAGGARD in cluster.preference_list(key)[0]) == coordinates]
     answers: list[Any] = []
     for key in keys:
@@ -83,7 +83,7 @@ def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(w
 @pytest.mark.parametrize("what", ["get", "put"])
 def test_a_forward_to_a_former_coordinator_is_routed_again(what: str) -> None:
     """The sender has missed a whole plan, and forwards requests to former replicas."""
-    cluster = behind(change=MembershipChange("replace", "n5", by="n6"), finished=True)
+    cluster = cluster_with_lagging_node(change=MembershipChange("replace", "n5", by="n6"), finished=True)
     answers: list[Any] = []
     for key in KEYS:
         if what == "get":
@@ -103,7 +103,7 @@ def test_a_forward_to_a_former_coordinator_is_routed_again(what: str) -> None:
 
 
 def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> None:
-    cluster = behind()
+    cluster = cluster_with_lagging_node()
     key = next(key for key in KEYS if cluster.preference_list(key)[0][:2] == [1, LAGGARD])
     engine = cluster.engines[LAGGARD]
     engine.held_syncs = []
@@ -113,7 +113,7 @@ def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> No
     cluster.world.run(50)
     node = cluster.nodes[LAGGARD]
     assert node.ring().version == 1 and engine.held_syncs, "the ring is there, and not durable"
-    assert said_by(cluster, LAGGARD, WriteReply) == said_by(cluster, LAGGARD, ReadReply) == []
+    assert messages_from(cluster, LAGGARD, WriteReply) == messages_from(cluster, LAGGARD, ReadReply) == []
     assert cluster.counter("requests_parked") > 0
     held, engine.held_syncs = engine.held_syncs, None
     for done in held:
@@ -121,13 +121,13 @@ def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> No
     cluster.world.run(50)
     assert node.ring().version == 2
     assert {type(answer) for answer in answers} == {PutResult, GetResult}
-    assert all(reply.status == Status.OK for reply in said_by(cluster, LAGGARD, WriteReply))
+    assert all(reply.status == Status.OK for reply in messages_from(cluster, LAGGARD, WriteReply))
 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["write", "sync"])
 def test_a_disk_failure_while_storing_a_vote_fences_the_node(where: str) -> None:
-    cluster = behind()
+    cluster = cluster_with_lagging_node()
     engine = cluster.engines[LAGGARD]
     if where == "write":
         engine.failure = BROKEN
@@ -143,7 +143,7 @@ def test_a_disk_failure_while_storing_a_vote_fences_the_node(where: str) -> None
     node = cluster.nodes[LAGGARD]
     assert "EIO" in node.read_only_mode.reason
     assert node.ring().version == 1, "it goes by what it could write down"
-    assert said_by(cluster, LAGGARD, WriteReply) == []
+    assert messages_from(cluster, LAGGARD, WriteReply) == []
     engine.failure, engine.held_syncs = None, None
     cluster.kill(LAGGARD)
     cluster.join(LAGGARD)
@@ -161,7 +161,7 @@ def test_no_vote_leaves_a_node_before_it_is_durable(number: int) -> None:
     cluster.nodes[1].set_bucket(b"b", {"ttl": "9"}, answers.append)
     cluster.world.run(50)
     assert engine.held_syncs
-    assert [said_by(cluster, number, kind) for kind in (Promise, Assent, Prepare)] == [[], [], []]
+    assert [messages_from(cluster, number, kind) for kind in (Promise, Assent, Prepare)] == [[], [], []]
     released = 0
     while not answers:
         held, engine.held_syncs = engine.held_syncs, []
@@ -192,7 +192,7 @@ def test_parked_requests_are_bounded_in_number_bytes_and_time(monkeypatch: pytes
 
 
 def test_requests_parked_past_their_deadline_are_dropped() -> None:
-    cluster = behind()
+    cluster = cluster_with_lagging_node()
     key = stored_key(cluster, KEYS[0])
     engine = cluster.engines[LAGGARD]
     engine.held_syncs = []
@@ -205,4 +205,4 @@ def test_requests_parked_past_their_deadline_are_dropped() -> None:
     cluster.world.run(5)
     assert cluster.nodes[LAGGARD].ring().version == 2
     assert cluster.nodes[LAGGARD].ports.counters["expired_requests_dropped"] == 1
-    assert said_by(cluster, LAGGARD, WriteReply) == []
+    assert messages_from(cluster, LAGGARD, WriteReply) == []

@@ -33,13 +33,13 @@ def memory(cluster: MembershipCluster, number: int = WIPED) -> Memory:
     return cluster.nodes[number].rings.chain.memory
 
 
-def stocked(size: int = 3) -> MembershipCluster:
+def cluster_with_data(size: int = 3) -> MembershipCluster:
     cluster = MembershipCluster(size)
     cluster.stock()
     return cluster
 
 
-def alone(cluster: MembershipCluster) -> None:
+def restart_isolated(cluster: MembershipCluster) -> None:
     """Restart the wiped member while no other member is reachable."""
     cluster.wipe(WIPED)
     cluster.cut_links |= {
@@ -54,8 +54,8 @@ def set_ttl(cluster: MembershipCluster, node: int, ttl: int) -> Admin | Failure:
 
 
 def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
-    cluster = stocked()
-    alone(cluster)
+    cluster = cluster_with_data()
+    restart_isolated(cluster)
     node = cluster.nodes[WIPED]
     plan = MembershipChange("leave", "n1")
     calls: list[Any] = [
@@ -86,7 +86,7 @@ def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
 
 
 def test_a_wiped_member_serves_by_the_newest_ring_once_all_have_answered() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.wipe(WIPED)
     for ttl in (7, 8):
         assert isinstance(set_ttl(cluster, 1, ttl), Admin)
@@ -106,7 +106,7 @@ def test_a_wiped_member_serves_by_the_newest_ring_once_all_have_answered() -> No
 
 
 def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unreachable() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.wipe(WIPED)
     cluster.kill(3)
     cluster.join(WIPED)
@@ -131,7 +131,7 @@ def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unr
 
 
 def test_a_minority_is_not_enough_however_long_the_wait() -> None:
-    cluster = stocked(5)
+    cluster = cluster_with_data(5)
     cluster.wipe(WIPED)
     for number in (3, 4, 5):
         cluster.kill(number)
@@ -143,8 +143,8 @@ def test_a_minority_is_not_enough_however_long_the_wait() -> None:
 
 
 def test_a_restart_does_not_end_the_recovery() -> None:
-    cluster = stocked()
-    alone(cluster)
+    cluster = cluster_with_data()
+    restart_isolated(cluster)
     for _ in range(2):
         cluster.world.run(1_000)
         cluster.kill(WIPED)
@@ -159,7 +159,7 @@ def test_a_restart_does_not_end_the_recovery() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["write", "sync"])
 def test_the_received_ring_is_durable_before_the_member_serves(where: str) -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.wipe(WIPED)
     cluster.join(WIPED)
     engine = cluster.engines[WIPED]
@@ -175,7 +175,7 @@ def test_the_received_ring_is_durable_before_the_member_serves(where: str) -> No
 
 
 def test_a_member_votes_again_although_answers_are_slower_than_its_requests() -> None:
-    cluster = stocked(5)
+    cluster = cluster_with_data(5)
     assert isinstance(set_ttl(cluster, 1, 7), Admin), "from here on, all remember"
     cluster.delay_ms = dict.fromkeys(cluster.nodes, 2 * ASK_INTERVAL_MS)
     cluster.kill(5)
@@ -199,7 +199,7 @@ def test_founding_a_cluster_takes_a_constant_number_of_requests_per_pair_of_node
 
 
 def test_a_promise_outlasts_a_restart() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     base = cluster.nodes[2].rings.chain.ring.id
     cluster.nodes[2].on_message(3, Prepare(base, Ballot(9, 3)), 0.0)
     cluster.run_until(lambda: any(isinstance(message, Promise) for *_, message in cluster.sent), "n2 promises")

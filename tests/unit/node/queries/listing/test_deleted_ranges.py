@@ -35,7 +35,7 @@ def name(number: int) -> bytes:
     return b"{t}%03d" % number
 
 
-class Queue(SmallCluster):
+class ClusterWithDeletedRange(SmallCluster):
     """Keys 0 and 41 are live, and the keys between them are deleted."""
 
     def __init__(self, conflicts: Any = "none", **more: Any) -> None:
@@ -59,7 +59,7 @@ class Queue(SmallCluster):
 
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(conflicts: str) -> None:
-    queue = Queue(conflicts)
+    queue = ClusterWithDeletedRange(conflicts)
     for node, reverse in ((1, False), (2, True), (3, False)):
         for _ in range(4):  # The first listings read the records, and close the gaps between their requests.
             assert queue.listed(node, reverse=reverse) == [0, DELETED + 1]
@@ -72,7 +72,7 @@ def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(confli
 
 
 def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
-    queue = Queue()
+    queue = ClusterWithDeletedRange()
     first, second, third = queue.preference_list(name(0))[0]
     queue.drops = messages_to({third}, Accept)
     queue.put(first, name(20), b"decided")
@@ -89,7 +89,7 @@ def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
 
 
 def test_tombstones_are_listed_on_request() -> None:
-    queue = Queue()
+    queue = ClusterWithDeletedRange()
     queue.listed()
     assert queue.listed(deleted=True) == list(range(DELETED + 2))
 

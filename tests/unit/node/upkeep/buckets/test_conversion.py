@@ -22,7 +22,7 @@ from quorate.interface.store import Admin, ExpiryRequest, MembershipChange, Rest
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from tests.unit.cluster_client import session_of
-from tests.unit.conversion_cluster import ConversionCluster, add, beside_a_plan, started
+from tests.unit.conversion_cluster import ConversionCluster, add, cluster_with_stalled_plan, converted_cluster
 from tests.unit.resp_session import command
 
 MODES = ("siblings", "lww", "none")
@@ -49,7 +49,7 @@ def test_a_converted_key_keeps_its_latest_live_sibling_with_its_type_and_ttl(con
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> None:
-    source, cluster = ConversionCluster(3), started(3, conflicts)
+    source, cluster = ConversionCluster(3), converted_cluster(3, conflicts)
     source.value_beside_tombstone(b"k")
     record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore([record], reply)), Admin)
@@ -58,7 +58,7 @@ def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> N
 
 @pytest.mark.extended
 def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot() -> None:
-    cluster = started(5, "none")
+    cluster = converted_cluster(5, "none")
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.put(replicas[0], b"k", changes=add(1))
     cluster.convert("siblings")
@@ -69,7 +69,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot
     bodies = [body for body in cluster.bodies(b"k") if body]
     bodies += [unpack_hint(*pair).body for member in hints.by_replica for pair in hints.page(member, b"", 9)]
     [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
-    target = started()
+    target = converted_cluster()
     assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)
     assert target.shown(2, b"k") == b"101"
 
@@ -79,7 +79,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 @pytest.mark.parametrize("during", [False, True])
 def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str, during: bool) -> None:
-    cluster = started(3, "none")
+    cluster = converted_cluster(3, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
@@ -107,7 +107,7 @@ def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str,
 
 
 def test_writes_that_only_hints_hold_are_converted() -> None:
-    cluster = started(5)
+    cluster = converted_cluster(5)
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.isolate(*fallbacks)
     cluster.world.run(10)
@@ -122,7 +122,7 @@ def test_writes_that_only_hints_hold_are_converted() -> None:
 
 
 def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
-    cluster = started(3, "lww")
+    cluster = converted_cluster(3, "lww")
     cluster.isolate(1)
     cluster.put(1, b"k", b"lost", w=1)
     cluster.world.run(10)
@@ -134,7 +134,7 @@ def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
 
 
 def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
     cluster.stalled = True
     cluster.begin_change(1, "lww")
@@ -146,7 +146,7 @@ def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
 
 
 def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
-    cluster = started()
+    cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
     for value in (b"1", b"2"):
         cluster.put(1, b"k", value, seen)
@@ -166,7 +166,7 @@ def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), DIRECTIONS)
 def test_a_change_includes_what_another_region_has_not_received_yet(before: str, after: str) -> None:
-    cluster = started(6, before, regions=("eu", "us"))
+    cluster = converted_cluster(6, before, regions=("eu", "us"))
     cluster.put(1, b"k", changes=add(1))
     cluster.isolate(2, 4, 6)
     cluster.world.run(10)
@@ -181,7 +181,7 @@ def test_a_change_includes_what_another_region_has_not_received_yet(before: str,
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 @pytest.mark.parametrize("rewritten", [False, True])
 def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(conflicts: str, rewritten: bool) -> None:
-    cluster = started(5, "none")
+    cluster = converted_cluster(5, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
@@ -205,7 +205,7 @@ def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(confl
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
 def test_another_region_has_the_writes_that_were_decided_during_the_change(conflicts: str) -> None:
-    cluster = started(6, "none", regions=("eu", "us"), anti_entropy=True)
+    cluster = converted_cluster(6, "none", regions=("eu", "us"), anti_entropy=True)
     cluster.put(1, b"other", b"v")
     cluster.put(1, b"k", b"v")
     cluster.stalled = True
@@ -336,7 +336,7 @@ def check_in_every_mode(cluster: ConversionCluster, rng: random.Random, bucket: 
 
 
 def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
-    cluster = started()
+    cluster = converted_cluster()
     alone = cluster.preference_list(b"k")[0][2]
     other = alone % 3 + 1
     cluster.isolate(alone)
@@ -351,7 +351,7 @@ def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", range(0, 16, 2))
 def test_a_first_write_that_races_with_the_conversion_is_kept(after_ms: int) -> None:
-    cluster = started(5)
+    cluster = converted_cluster(5)
     replicas, fallbacks = cluster.preference_list(b"k")
     replies = cluster.begin_change(replicas[0], "none")
     cluster.world.run(after_ms)
@@ -369,7 +369,7 @@ def test_a_first_write_that_races_with_the_conversion_is_kept(after_ms: int) -> 
 @pytest.mark.parametrize("by_fallbacks", [False, True])
 @pytest.mark.parametrize("after_ms", [3, 5, 7, 9, 12, 15])
 def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int, by_fallbacks: bool) -> None:
-    cluster = beside_a_plan()
+    cluster = cluster_with_stalled_plan()
     replicas, fallbacks = cluster.preference_list(b"k")
     side = fallbacks if by_fallbacks else replicas[2:]
     replies = cluster.begin_change(replicas[0], "none")
@@ -388,7 +388,7 @@ def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), DIRECTIONS)
 def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str) -> None:
-    cluster = started(3, before)
+    cluster = converted_cluster(3, before)
     cluster.in_haste = False
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -405,14 +405,14 @@ def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str)
 
 @pytest.mark.extended
 def test_many_empty_buckets_can_be_converted_at_once() -> None:
-    cluster = beside_a_plan(3)
+    cluster = cluster_with_stalled_plan(3)
     replies = [cluster.begin_change(1 + index % 3, "none", b"new%d" % index) for index in range(12)]
     cluster.run_until(lambda: all(replies), "all are answered")
     assert [reply for [reply] in replies if not isinstance(reply, Admin)] == []
 
 
 def test_other_nodes_finish_a_conversion_whose_coordinator_dies() -> None:
-    cluster = beside_a_plan(3)
+    cluster = cluster_with_stalled_plan(3)
     cluster.begin_change(3, "none")
     cluster.run_until(lambda: bool(cluster.nodes[1].view.metadata.switching), "the switch begins", step_ms=0.5)
     cluster.kill(3)
@@ -425,7 +425,7 @@ def test_other_nodes_finish_a_conversion_whose_coordinator_dies() -> None:
 @pytest.mark.parametrize("regions", [{}, {"regions": "eu,us"}, {"regions": "us"}])
 @pytest.mark.parametrize("before", ["siblings", "lww"])
 def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regions: dict[str, str]) -> None:
-    cluster = started(9, before, regions=("eu", "us", "ap"), partitions=4)
+    cluster = converted_cluster(9, before, regions=("eu", "us", "ap"), partitions=4)
     cluster.isolate(3, 6, 9)
     cluster.world.run(10)
     assert isinstance(cluster.put(3, b"early", b"v"), PutResult)
@@ -444,7 +444,7 @@ def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regi
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) -> None:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
     cluster.isolate(3)
     cluster.world.run(10)
@@ -467,7 +467,7 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) ->
 
 
 def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expired() -> None:
-    cluster = started()
+    cluster = converted_cluster()
     empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
     cluster.put(1, b"k", b"earlier", empty)
     cluster.world.run(10)
@@ -494,7 +494,7 @@ def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expire
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("away_ms", [1_000, 10_000])
 def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int) -> None:
-    cluster = started(5)
+    cluster = converted_cluster(5)
     cluster.put(1, b"k", b"v")
     replies = cluster.begin_change(1, "none")
     cluster.run_until(lambda: cluster.mode(1) == "none", "the mode switches", step_ms=0.05)
@@ -513,7 +513,7 @@ def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int)
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("lines", [["MULTI", "INCR b:x", "INCR b:y", "EXEC"], ["MSET b:x 2 b:y 2"], ["RENAME b:x b:y"]])
 def test_a_node_that_may_have_missed_the_conversion_refuses_per_key_writes(lines: list[str]) -> None:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.put(1, b"x", b"1")
     cluster.stalled = True
     cluster.change(1, "none")
@@ -533,7 +533,7 @@ def test_a_node_that_may_have_missed_the_conversion_refuses_per_key_writes(lines
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_a_delete_that_missed_a_value_after_the_conversion_scan_does_not_remove_it(conflicts: str) -> None:
-    cluster = started()
+    cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
     cluster.stalled = True
     cluster.begin_change(1, conflicts)
@@ -560,7 +560,7 @@ def test_a_disk_from_before_the_conversion_does_not_revive_an_unchosen_proposal(
     kinds: list[str], durability: Any, rewritten: bool
 ) -> None:
     """The snapshot is of a running node that never restarts, so its peers cannot tell it from a power failure."""
-    cluster = started(3, "none", anti_entropy=True, defaults=BucketProperties(durability=durability))
+    cluster = converted_cluster(3, "none", anti_entropy=True, defaults=BucketProperties(durability=durability))
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
@@ -588,7 +588,7 @@ def test_a_disk_from_before_the_conversion_does_not_revive_an_unchosen_proposal(
 
 
 def test_a_conversion_continues_when_a_disk_becomes_readable_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = started()
+    cluster = converted_cluster()
     cluster.put(1, b"k", b"v", w=3)
     scans = []
 

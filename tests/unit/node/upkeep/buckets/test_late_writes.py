@@ -23,13 +23,13 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
 
 
-def separate(cluster: MembershipCluster, *side: int) -> None:
+def partition(cluster: MembershipCluster, *side: int) -> None:
     for one, other in product(side, set(cluster.nodes) - set(side)):
         cluster.cut(one, other)
     cluster.world.run(10)
 
 
-def reunite(cluster: MembershipCluster) -> None:
+def heal_partition(cluster: MembershipCluster) -> None:
     cluster.heal()
     stores = [node.storage for node in cluster.nodes.values()]
     cluster.run_until(lambda: not any(store.lone_spans.exist for store in stores), "the late writes are copied")
@@ -67,7 +67,7 @@ def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_w
     done(cluster.call(partial(node.set_bucket, b"b", settings)))
     cluster.until_steady()
     done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
-    separate(cluster, *away)
+    partition(cluster, *away)
     for words in (("KV.SWAP", "ROLLBACK", "b"), ("KV.DROP", "b")):
         before = node.bucket_epoch(b"b")
         call(cluster, *words)
@@ -89,7 +89,7 @@ def test_a_write_with_w_1_survives_only_if_it_came_after_the_bucket_delete(
     done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
     staged = done(step(cluster, "stage"))["staged"]
     write(cluster, b"b", b"both", b"old", 3)
-    separate(cluster, 3)
+    partition(cluster, 3)
     cluster.ports[3].skew_ms = skew_ms
     if change == "delete twice":
         delete(cluster, b"b")
@@ -103,7 +103,7 @@ def test_a_write_with_w_1_survives_only_if_it_came_after_the_bucket_delete(
     write(cluster, b"b", b"replaced", b"later")
     cluster.kill(3)
     cluster.come_back(3)
-    reunite(cluster)
+    heal_partition(cluster)
     assert [cluster.values(2, key) for key in (b"before", b"after", b"both")] == [[], [b"late"], [b"late"]]
     assert call(cluster, "GET", "b:replaced") == b"later"
 
@@ -118,10 +118,10 @@ def test_only_members_added_after_a_bucket_delete_stay_in_a_collection(count: in
         records = [(stored_bucket(b"b", staged), key, body) for _, key, body in records_of(cluster)]
         assert isinstance(restore(cluster, records), Admin)
     add(cluster, old)
-    separate(cluster, 3)
+    partition(cluster, 3)
     done(step(cluster, "swap", staged))
     add(cluster, late, w=1)
-    reunite(cluster)
+    heal_partition(cluster)
     expected = late + backed_up * restores
     assert sorted(call(cluster, "SMEMBERS", "b:set")) == sorted(map(str.encode, expected))
 
@@ -136,11 +136,11 @@ def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
     cluster = MembershipCluster()
     done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
-    separate(cluster, 3)
+    partition(cluster, 3)
     increment(cluster, b"count", 100)
     call(cluster, "PFADD", "b:visitors", "a", "b", "c", node=3)
     if away != "cut off":
-        reunite(cluster)
+        heal_partition(cluster)
         increment(cluster, b"count", 100)
     if away == "paused":
         cluster.muted.add(3)
@@ -149,13 +149,13 @@ def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
     call(cluster, "KV.DROP", "b")
     if away == "restarted":
         cluster.boot(3)
-    separate(cluster, 3)
+    partition(cluster, 3)
     cluster.muted.clear()
     for amount in (1, 2):
         increment(cluster, b"count", amount)
     assert call(cluster, "PFADD", "b:visitors", "d", node=3) == 1
     increment(cluster, b"count", 10, node=1)
-    reunite(cluster)
+    heal_partition(cluster)
     assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
 
 
@@ -172,14 +172,14 @@ def test_a_write_stays_if_its_node_is_killed_before_it_notices_the_cut() -> None
         del data[hint]
     cluster.muted.clear()
     cluster.come_back(3)
-    reunite(cluster)
+    heal_partition(cluster)
     assert [cluster.values(1, key) for key in (b"earlier", b"k")] == [[], [b"v"]]
 
 
 @pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
 def test_a_write_after_a_bucket_delete_survives_however_uncertain_its_time_is(doubt: str) -> None:
     cluster = MembershipCluster()
-    separate(cluster, 3)
+    partition(cluster, 3)
     delete(cluster, b"b")
     count = 2 * SPANS_MAX if doubt == "long separation" else 1
     for _ in range(count):
@@ -192,14 +192,14 @@ def test_a_write_after_a_bucket_delete_survives_however_uncertain_its_time_is(do
         cluster.kill(1)
         cluster.kill(2)
         cluster.come_back(1, 2)
-    reunite(cluster)
+    heal_partition(cluster)
     assert call(cluster, "GET", "b:count") == b"%d" % count
 
 
 @pytest.mark.extended
 def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
     cluster = MembershipCluster(5)
-    separate(cluster, 5)
+    partition(cluster, 5)
     delete(cluster, b"b")
     keys = [b"k%d" % index for index in range(12)]
     assert {5 in cluster.preference_list(key)[0] for key in keys} == {True, False}
@@ -207,7 +207,7 @@ def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
         assert isinstance(write(cluster, b"b", key, b"v", 5, w=1), PutResult)
     cluster.begin(1, MembershipChange("leave", cluster.own[5].name))
     cluster.run_until(lambda: cluster.stage(1) is None, "the member is removed", 200_000, 500)
-    reunite(cluster)
+    heal_partition(cluster)
     assert [cluster.values(1, key, r=3) for key in keys] == [[b"v"]] * len(keys)
 
 
@@ -230,8 +230,8 @@ def test_a_pipelined_get_sees_a_put_that_waits_for_contact_with_peers() -> None:
 def test_a_row_of_a_cancelled_load_does_not_become_live() -> None:
     cluster = MembershipCluster()
     staged = done(step(cluster, "stage"))["staged"]
-    separate(cluster, 3)
+    partition(cluster, 3)
     delete(cluster, b"b")
     assert isinstance(write(cluster, stored_bucket(b"b", staged), b"k", b"row", 3, w=1), PutResult)
-    reunite(cluster)
+    heal_partition(cluster)
     assert cluster.values(1, b"k") == []

@@ -28,7 +28,7 @@ DELETED, KEPT = KEYS[:10], KEYS[10:]
 Disk = dict[tuple[Space, bytes], bytes]
 
 
-def stocked(size: int = 3, **more: Any) -> SmallCluster:
+def cluster_with_data(size: int = 3, **more: Any) -> SmallCluster:
     cluster = SmallCluster(size=size, partitions=64, options=OPTIONS, anti_entropy=True, **more)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
@@ -53,7 +53,7 @@ def delete_and_collect(cluster: SmallCluster, keys: list[bytes]) -> None:
     assert all(cluster.bodies(key) == [None] * len(cluster.nodes) for key in keys)
 
 
-def set_back(cluster: SmallCluster, disks: dict[int, Disk], *numbers: int) -> None:
+def restore_disks(cluster: SmallCluster, disks: dict[int, Disk], *numbers: int) -> None:
     """Stop these nodes, put the older disks in, and start them again."""
     for number in numbers:
         cluster.kill(number)
@@ -79,13 +79,13 @@ def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
 @pytest.mark.extended
 @pytest.mark.parametrize("size", [3, 5])
 def test_an_old_disk_revives_nothing_and_drops_only_collected_keys(size: int) -> None:
-    cluster = stocked(size)
+    cluster = cluster_with_data(size)
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     number = cluster.preference_list(DELETED[0])[0][1]
     mine = [key for key in DELETED if number in cluster.preference_list(key)[0]]
     cluster.sent.clear()
-    set_back(cluster, disks, number)
+    restore_disks(cluster, disks, number)
     cluster.world.run(20_000)
     assert caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in DELETED] == [[]] * len(DELETED)
@@ -104,7 +104,7 @@ def test_an_old_disk_that_keeps_everything_is_caught() -> None:
 @pytest.mark.extended
 def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> None:
     """The collection was confirmed before a member was restored. That member must confirm it again, and cannot."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     for key in DELETED:
         read = cluster.get(1, key, r=3)
         assert isinstance(read, GetResult)
@@ -112,7 +112,7 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
     cluster.wait(hours=GRACE_HOURS + 1)
     disks = copies(cluster)
     sweep(cluster)
-    set_back(cluster, disks, 2)
+    restore_disks(cluster, disks, 2)
     cluster.world.run(QUIET_MS + 1_000)
     for number in (1, 3):
         cluster.nodes[number].introductions.reintroduce()
@@ -121,26 +121,26 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
 
 
 def test_only_partitions_with_missed_collections_are_held_back() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:1])
     transmit = cluster.transmit
     cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
-    set_back(cluster, disks, 3)
+    restore_disks(cluster, disks, 3)
     partition = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", DELETED[0])[0]
     assert list(held_back(cluster, 3)) == [partition]
 
 
 @pytest.mark.extended
 def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
     disks = copies(cluster)
     delete_and_collect(cluster, [key])
     transmit = cluster.transmit
     cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
-    set_back(cluster, disks, write_replicas[2])
+    restore_disks(cluster, disks, write_replicas[2])
     assert held_back(cluster, write_replicas[2])
     assert isinstance(cluster.put(write_replicas[0], key, b"again", w=3), PutResult)
     assert isinstance(cluster.put(write_replicas[2], key, b"and again", w=1), PutResult), "another coordinates it"
@@ -157,7 +157,7 @@ def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
 
 @pytest.mark.extended
 def test_the_recovery_restarts_after_a_crash_half_way() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     transmit = cluster.transmit
@@ -170,7 +170,7 @@ def test_the_recovery_restarts_after_a_crash_half_way() -> None:
             transmit(sender, target, message)
 
     cluster.transmit = one_answer  # type: ignore[method-assign]
-    set_back(cluster, disks, 3)
+    restore_disks(cluster, disks, 3)
     cluster.world.run(5_000)
     assert 0 < cluster.counter("old_copies_removed") < len(DELETED)
     cluster.kill(3)
@@ -188,12 +188,12 @@ def test_the_recovery_restarts_after_a_crash_half_way() -> None:
 
 
 def test_stores_that_are_all_restored_together_drop_nothing() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     for number in cluster.nodes:
         cluster.kill(number)
-    set_back(cluster, disks, 1, 2, 3)
+    restore_disks(cluster, disks, 1, 2, 3)
     cluster.world.run(20_000)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[b"v"]] * len(KEYS)
 
@@ -201,7 +201,7 @@ def test_stores_that_are_all_restored_together_drop_nothing() -> None:
 @pytest.mark.extended
 def test_stores_restored_to_different_days_follow_the_latest_one() -> None:
     """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = {1: copies(cluster)[1]}
     delete_and_collect(cluster, DELETED[:5])
     disks[2] = copies(cluster)[2]
@@ -210,7 +210,7 @@ def test_stores_restored_to_different_days_follow_the_latest_one() -> None:
     delete_and_collect(cluster, KEPT[:1])
     for number in cluster.nodes:
         cluster.kill(number)
-    set_back(cluster, disks, 1, 2, 3)
+    restore_disks(cluster, disks, 1, 2, 3)
     cluster.world.run(60_000)
     assert caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
@@ -219,14 +219,14 @@ def test_stores_restored_to_different_days_follow_the_latest_one() -> None:
 @pytest.mark.slow
 def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
     """A rack is restored from its backups. The other nodes know that keys were deleted, and hold none of them."""
-    cluster = stocked(6)
+    cluster = cluster_with_data(6)
     key = DELETED[0]
     write_replicas, _ = cluster.preference_list(key)
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     for number in write_replicas:
         cluster.kill(number)
-    set_back(cluster, disks, *write_replicas)
+    restore_disks(cluster, disks, *write_replicas)
     cluster.world.run(60_000)
     assert caught_up(cluster)
     assert values_everywhere(cluster, key) == [b"v"]
@@ -236,7 +236,7 @@ def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
 @pytest.mark.slow
 def test_replicas_restored_to_different_days_follow_the_latest() -> None:
     """None of the replicas is complete, because the other nodes know of later collections."""
-    cluster = stocked(6)
+    cluster = cluster_with_data(6)
     key = DELETED[0]
     (first, *others), _ = cluster.preference_list(key)
     disks = {first: copies(cluster)[first]}
@@ -248,7 +248,7 @@ def test_replicas_restored_to_different_days_follow_the_latest() -> None:
     delete_and_collect(cluster, [same])
     for number in disks:
         cluster.kill(number)
-    set_back(cluster, disks, *disks)
+    restore_disks(cluster, disks, *disks)
     cluster.world.run(60_000)
     assert caught_up(cluster)
     assert values_everywhere(cluster, key) == []
@@ -274,7 +274,7 @@ def test_keys_with_a_single_replica_stay() -> None:
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     (home,) = cluster.preference_list(KEPT[0])[0]
-    set_back(cluster, disks, home)
+    restore_disks(cluster, disks, home)
     cluster.world.run(20_000)
     assert caught_up(cluster)
     for key in KEPT:
@@ -284,7 +284,7 @@ def test_keys_with_a_single_replica_stay() -> None:
 @pytest.mark.slow
 def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
     """The only connected peer was restored too, to a later state. The third replica may know more."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     later = copies(cluster)
@@ -308,7 +308,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
 @pytest.mark.slow
 def test_a_restored_peer_learns_of_missed_collections_before_it_spreads_any_data() -> None:
     """Two old copies first connect to each other. Then one of them meets an up-to-date node."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
     for number in (1, 2):
@@ -365,7 +365,7 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
 
 @pytest.mark.extended
 def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_filled() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:5])
     cluster.wipe(2)
@@ -375,7 +375,7 @@ def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_fil
     assert cluster.nodes[2].storage.stamps.stamps.keys() == cluster.nodes[1].storage.stamps.stamps.keys()
     delete_and_collect(cluster, DELETED[5:])
     cluster.kill(1)
-    set_back(cluster, disks, 3)  # Only the node with the new disk can inform it.
+    restore_disks(cluster, disks, 3)  # Only the node with the new disk can inform it.
     cluster.world.run(20_000)
     cluster.come_back(1)
     cluster.world.run(20_000)
@@ -384,7 +384,7 @@ def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_fil
 
 @pytest.mark.extended
 def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
-    cluster = stocked(4)
+    cluster = cluster_with_data(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
     cluster.kill(write_replicas[2])
@@ -395,7 +395,7 @@ def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
     cluster.world.run(3_000)
     delete_and_collect(cluster, [key])
     cluster.sent.clear()
-    set_back(cluster, disks, fallback)
+    restore_disks(cluster, disks, fallback)
     cluster.world.run(20_000)
     assert cluster.hints() == {} and caught_up(cluster)
     assert not any(isinstance(message, Write) for sender, _, message in cluster.sent if sender == fallback)
@@ -410,7 +410,7 @@ def test_collection_timestamps_from_a_peer_are_validated() -> None:
 
 def test_a_peer_that_missed_a_collection_itself_reports_that_instead_of_answering() -> None:
     """The node learns of a collection that it has missed from a peer's question about it."""
-    cluster = stocked()
+    cluster = cluster_with_data()
     place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)
     cluster.sent.clear()
     cluster.nodes[2].on_message(1, HoldsAsk(7, 1_000, cluster.ring.version, [(place, 1)], make_stamp(3, 1_000)), 0.0)

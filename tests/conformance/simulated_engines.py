@@ -9,7 +9,7 @@ from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.machine.disk import Disk, SimEngine
 
 
-class SimLab:
+class SimulatedEngines:
     """A simulated disk, on which one process runs after another."""
 
     kind = "sim"

@@ -59,8 +59,8 @@ class _End(asyncio.Protocol):
             self.other.close()
 
 
-class LongLines:
-    """`with LongLines() as lines: address = lines.to("127.0.0.1:7401", 150)`. They end with the block."""
+class DelayedLinks:
+    """`with DelayedLinks() as links: address = links.to("127.0.0.1:7401", 150)`. They end with the block."""
 
     def __enter__(self) -> Self:
         self._loop = asyncio.new_event_loop()

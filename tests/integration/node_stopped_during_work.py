@@ -1,6 +1,6 @@
 """A node that is told to stop in the middle of background work, and whose disk takes a while to close the store.
 
-    python -m tests.integration.node_stopped_at_work PART --data DIR …
+    python -m tests.integration.node_stopped_during_work PART --data DIR …
 
 It sends itself SIGTERM while the file of that name, such as `sweep.py`, reads or writes the store. If any part of the
 node uses the store after it was closed, or looks at the clock as all timers do, that is written to stderr.

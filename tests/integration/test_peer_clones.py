@@ -15,7 +15,7 @@ from tests.transport_peers import Peer, members, started
 pytestmark = pytest.mark.integration
 
 
-def second(known: list[Member], incarnation: int) -> Peer:
+def duplicate_of_n2(known: list[Member], incarnation: int) -> Peer:
     """A process that runs as n2, at an address of its own."""
     (port,) = free_ports(1)
     elsewhere = msgspec.structs.replace(known[1], peer_address=f"127.0.0.1:{port}")
@@ -28,7 +28,11 @@ def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], N
 
     async def main() -> None:
         known = members()
-        host, original, copy = Peer(1, known), second(known, incarnation=5), second(known, incarnation=9)
+        host, original, copy = (
+            Peer(1, known),
+            duplicate_of_n2(known, incarnation=5),
+            duplicate_of_n2(known, incarnation=9),
+        )
         async with started(host, original):
             await host.until_connected(2)
             async with started(copy):
@@ -45,7 +49,11 @@ def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], N
 def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members()
-        host, before, after = Peer(1, known), second(known, incarnation=5), second(known, incarnation=9)
+        host, before, after = (
+            Peer(1, known),
+            duplicate_of_n2(known, incarnation=5),
+            duplicate_of_n2(known, incarnation=9),
+        )
         host.handler.answers = False
         async with started(host, before):
             await host.until_connected(2)
@@ -64,7 +72,11 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
 
     async def main() -> None:
         known = members()
-        host, earlier, later = Peer(1, known), second(known, incarnation=5), second(known, incarnation=9)
+        host, earlier, later = (
+            Peer(1, known),
+            duplicate_of_n2(known, incarnation=5),
+            duplicate_of_n2(known, incarnation=9),
+        )
         async with started(host, later):
             await host.until_connected(2)
             async with started(earlier):
@@ -77,7 +89,12 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
 def test_a_known_original_node_is_not_stopped_by_a_clone_that_connected_in_between(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         known = members(3)
-        host, original, other, copy = Peer(1, known), Peer(2, known), Peer(3, known), second(known, incarnation=9)
+        host, original, other, copy = (
+            Peer(1, known),
+            Peer(2, known),
+            Peer(3, known),
+            duplicate_of_n2(known, incarnation=9),
+        )
         original.handler.incarnation = 5
         async with started(host, copy):
             await host.until_connected(2)

@@ -12,7 +12,7 @@ import pytest
 from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, SiblingsError, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
-from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, got, options
+from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, get_reply, options
 from tests.unit.client_flavours import PATIENT_MS, connected, unless_stalled
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
@@ -40,7 +40,7 @@ def play(flavour: str) -> Callable[..., None]:
     return run
 
 
-def on(verb: bytes, *replies: object) -> Callable[[list[bytes]], object]:
+def scripted_replies(verb: bytes, *replies: object) -> Callable[[list[bytes]], object]:
     """Return a script that gives these replies to `verb` in order, and repeats the last. Other commands are
     unaffected."""
     left = list(replies)
@@ -53,7 +53,7 @@ def on(verb: bytes, *replies: object) -> Callable[[list[bytes]], object]:
     return script
 
 
-def whoever_comes_first(cluster: FakeCluster, verb: bytes, reply: object) -> list[FakeNode]:
+def script_first_node(cluster: FakeCluster, verb: bytes, reply: object) -> list[FakeNode]:
     """The first node that receives `verb` always answers it with `reply`. Returns a list that will hold that node."""
     chosen: list[FakeNode] = []
 
@@ -150,7 +150,7 @@ def test_a_bucket_with_one_replica_is_routed_to_it(flavour: str) -> None:
 def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for verb in (b"KV.PUT", b"KV.GET"):
-            troubled = whoever_comes_first(cluster, verb, trouble)
+            troubled = script_first_node(cluster, verb, trouble)
             for index in range(12):
                 if verb == b"KV.PUT":
                     await db.bucket("b").put(f"k{index}", index)
@@ -169,7 +169,7 @@ def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
 def test_calls_avoid_a_dead_node_and_use_it_again_when_it_returns(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
-        troubled = whoever_comes_first(cluster, b"KV.GET", CLOSE)
+        troubled = script_first_node(cluster, b"KV.GET", CLOSE)
         await bucket.get("k")
         (node,) = troubled
         cluster.kill(node.number - 1)
@@ -217,7 +217,7 @@ def test_a_write_is_unavailable_if_no_node_can_be_reached(play) -> None:
 def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            node.script = on(b"KV.PUT", b"-UNAVAILABLE 1 of 2 replicas answered; n2, n3 did not\r\n")
+            node.script = scripted_replies(b"KV.PUT", b"-UNAVAILABLE 1 of 2 replicas answered; n2, n3 did not\r\n")
         with pytest.raises(Unavailable, match="n2, n3 did not"):
             await unless_stalled(lambda: db.bucket("b").put("k", b"", timeout_ms=1_000))
 
@@ -227,10 +227,10 @@ def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None
 def test_a_call_waits_until_overload_ends(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
+            node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
         assert await db.bucket("b").put("k", b"") == "ok"
         for node in cluster.nodes:
-            node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=4000 shed\r\n")
+            node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=4000 shed\r\n")
         with pytest.raises(Overloaded) as caught:
             await db.bucket("b").put("k", b"", timeout_ms=4_000)
         assert caught.value.retry_after_ms == 4000
@@ -245,7 +245,7 @@ def test_the_clock_offset_is_measured_again_after_clocks_drift_apart(play) -> No
         (node,) = cluster.nodes
         await db.bucket("b").put("k", 1)
         before = node.connections_made
-        node.script = on(b"KV.PUT", b"-LATE not done\r\n", None)
+        node.script = scripted_replies(b"KV.PUT", b"-LATE not done\r\n", None)
         await db.bucket("b").put("k", 2)
         assert (await db.bucket("b").get("k")).value == 2
         assert node.connections_made == before + 1
@@ -256,7 +256,7 @@ def test_the_clock_offset_is_measured_again_after_clocks_drift_apart(play) -> No
 def test_a_refusal_is_a_caller_error_and_not_retried(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            node.script = on(b"KV.PUT", b"-ERR the context is malformed\r\n")
+            node.script = scripted_replies(b"KV.PUT", b"-ERR the context is malformed\r\n")
         with pytest.raises(CallerError, match="the context is malformed"):
             await db.bucket("b").put("k", b"", context="x")
         assert len(cluster.sent(b"KV.PUT")) == 1
@@ -418,8 +418,8 @@ def test_update_merges_siblings_and_writes_with_their_context(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
         for node in cluster.nodes:
-            node.script = on(
-                b"KV.GET", got("both", (b'{"a":1}', "application/json", 1), (b'{"b":2}', "application/json", 2))
+            node.script = scripted_replies(
+                b"KV.GET", get_reply("both", (b'{"a":1}', "application/json", 1), (b'{"b":2}', "application/json", 2))
             )
         with pytest.raises(SiblingsError):
             await bucket.update("k", lambda value: value)
@@ -446,12 +446,12 @@ def test_update_calls_its_function_once_within_the_timeout_and_refuses_none_as_a
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
         seen = []
-        node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
+        node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
         assert await db.bucket("b").update("k", lambda value: seen.append(value) or 1, timeout_ms=20_000) == 1
         assert len(seen) == 1
         with pytest.raises(CallerError, match="returned None"):
             await db.bucket("b").update("k", lambda value: None)
-        node.script = on(b"KV.PUT", HANG)
+        node.script = scripted_replies(b"KV.PUT", HANG)
         with pytest.raises(OutcomeUnknown):
             await db.bucket("b").update("k", lambda value: seen.append(value) or 1, timeout_ms=1_000)
         assert len(seen) == 2
@@ -466,14 +466,14 @@ def test_an_update_that_was_not_applied_is_restarted_if_attempts_remain(play) ->
         for attempts, reads in (({}, 1), ({"attempts": 1}, 1), ({"attempts": 5}, 3)):
             seen.clear()
             # Each pause is longer than the time limit, so that the client does not retry within an attempt.
-            node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n")
+            node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n")
             with pytest.raises(Unavailable):
                 await bucket.update("k", lambda value: seen.append(value) or 1, timeout_ms=300, **attempts)
             assert len(seen) == reads
-        node.script = on(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n", b"$2\r\nok\r\n")
+        node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n", b"$2\r\nok\r\n")
         assert await bucket.update("k", lambda value: 1, timeout_ms=300, attempts=4) == 1
         seen.clear()
-        node.script = on(b"KV.PUT", HANG)
+        node.script = scripted_replies(b"KV.PUT", HANG)
         with pytest.raises(OutcomeUnknown):
             await bucket.update("k", lambda value: seen.append(value) or 1, timeout_ms=300, attempts=9)
         assert len(seen) == 1
@@ -493,11 +493,11 @@ def test_the_client_reads_admin_documents(play) -> None:
         assert (await db.bucket("b").properties())["r"] == 1
         assert "b" in await db.buckets()
         for node in cluster.nodes:
-            node.script = on(b"KV.STATUS", bulk("not json"))
+            node.script = scripted_replies(b"KV.STATUS", bulk("not json"))
         with pytest.raises(PeerError, match="not a JSON object"):
             await db.status()
         for node in cluster.nodes:
-            node.script = on(b"KV.KEYS", array(b":1\r\n"))
+            node.script = scripted_replies(b"KV.KEYS", array(b":1\r\n"))
         with pytest.raises(PeerError):
             await db.bucket("b").keys_page()
 
@@ -516,7 +516,7 @@ def test_a_closed_client_raises_an_error(play) -> None:
 
 def test_the_client_detects_a_plain_redis_server(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        cluster.nodes[0].script = on(b"KV.RING", b"-ERR unknown command 'KV.RING'\r\n")
+        cluster.nodes[0].script = scripted_replies(b"KV.RING", b"-ERR unknown command 'KV.RING'\r\n")
         with pytest.raises(CallerError, match="not the client port of a Quorate node"):
             async with connected(flavour, cluster.seeds):
                 pass

@@ -19,7 +19,7 @@ from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster
 from quorate.server.cluster.cluster_file import write_cluster_file
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports
-from tests.long_lines import LongLines
+from tests.delayed_links import DelayedLinks
 
 pytestmark = pytest.mark.integration
 
@@ -40,7 +40,7 @@ class FarCluster(LocalCluster, frozen=True, kw_only=True):
 def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
     plan = plan_on_free_ports(tmp_path / "far", nodes=3, engine="memory", partitions=64)
     ring = plan.cluster.ring
-    with LongLines() as lines:
+    with DelayedLinks() as lines:
         members = [
             msgspec.structs.replace(member, client_address=lines.to(member.client_address, ONE_WAY_MS))
             for member in ring.members

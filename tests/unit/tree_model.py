@@ -22,7 +22,7 @@ def digests_in(engine: Engine) -> dict[bytes, int]:
     return found
 
 
-def differing(node: Node, digests: Mapping[bytes, int]) -> list[tuple[int, int]]:
+def mismatched_trees(node: Node, digests: Mapping[bytes, int]) -> list[tuple[int, int]]:
     """Return the (partition, n) of each ready tree of `node` that does not match `digests`."""
     shared = node
     trees = shared.storage.trees
