@@ -36,7 +36,7 @@ def test_a_process_that_dies_fails_only_its_own_task() -> None:
         results = list(workers.results([1, 13, 2, 7, 3]))
     lost = [isinstance(result, WorkerLost) for result in results]
     assert lost == [False, True, False, True, False]
-    assert "exit code 3" in str(results[1]) and "exit code 1" in str(results[3])
+    assert "exited with code 3" in str(results[1]) and "exited with code 1" in str(results[3])
 
 
 def test_an_endless_task_is_stopped() -> None:
