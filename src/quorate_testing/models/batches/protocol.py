@@ -1,0 +1,335 @@
+"""The rules of batches and waiting pops. Each step of `Protocol` yields the states that may follow a state.
+
+1. The *sender*, the clients' node, has one batch under way for a connection. A declined program runs on the sender
+   before the connection's next one is sent.
+2. The leader runs a prefix of each connection's programs, and only on keys of the batch key's group.
+3. The writes and their completion record form one entry. Every reply waits until the entries before it are decided.
+4. A repeat or inquiry leaves a completion record even if it writes nothing. That fences off earlier attempts.
+5. A batch key keeps the record of its latest batch, and refuses older batches. The record moves with the key.
+6. A blocking pop that finds nothing may wait at the leader. It then starts again with the look-up of its record.
+7. The sender announces a program's events when it gets the result, and requeues an element whose client has left.
+
+A request stays in the network for any time, so a lost one is one that has not arrived yet. The sender accepts only the
+reply to its latest attempt, so a lost or late reply is a timeout that comes first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count, product, takewhile
+from typing import Any, NamedTuple
+
+PUSH, POP, BLOCKING_POP = "push", "pop", "blocking pop"
+WATCHING_POP = "watching pop"
+"""A blocking pop that has found nothing. The sender tries it again when the list has an element."""
+
+EMPTY, DECLINED, NEXT_BATCH = "empty", "declined", "next batch"
+
+
+class Program(NamedTuple):
+    """A command on the list `key`. A push also stands for the element that it adds."""
+
+    connection: int
+    place: int
+    action: str
+    key: str
+
+
+Programs = tuple[Program, ...]
+Outcome = Program | str
+"""The element that a program has pushed or popped, or else `EMPTY`, `DECLINED` or `NEXT_BATCH`."""
+Reply = tuple[tuple[Program, Outcome], ...]
+"""It omits the programs that follow a declined or postponed one."""
+Stop = tuple[Program, str] | None
+"""The program at which a leader stops for reasons of its own, such as a lock or a size limit, and its outcome."""
+
+
+class Request(NamedTuple):
+    """One attempt to run a batch, or to find out whether it has run."""
+
+    batch_key: str
+    """The name of the list whose group it always shares, followed by the sender's slot."""
+    number: int
+    sequences: tuple[Programs, ...]
+    attempt: int = 0
+    is_inquiry: bool = False
+
+
+class Completion(NamedTuple):
+    number: int = 0
+    attempt: int = 0
+    reply: Reply | None = None
+
+
+class Entry(NamedTuple):
+    group: str
+    writes: tuple[tuple[str, Programs | Completion], ...]
+    effects: Programs = ()
+    answer: tuple[Request, Reply] | None = None
+    """Sent when the entry is decided."""
+
+
+class State(NamedTuple):
+    faults_left: int
+    is_split: bool
+    """False while all keys are in one group. A plan gives each list its own."""
+    # The sender
+    unsent: frozenset[Program]
+    last_number: int = 0
+    unanswered: frozenset[Request] = frozenset()
+    declined: frozenset[Program] = frozenset()
+    to_requeue: frozenset[Program] = frozenset()
+    closed: frozenset[int] = frozenset()
+    # The network and the groups
+    in_flight: frozenset[Request] = frozenset()
+    held: frozenset[Request] = frozenset()
+    undecided: tuple[Entry, ...] = ()
+    decided: frozenset[tuple[str, Any]] = frozenset()
+    # The history, which only the checks read
+    effects: Programs = ()
+    """The programs whose writes are decided, by connection and then in the order of their decisions."""
+    announced: Programs = ()
+    delivered: Programs = ()
+
+    def group_of(self, key: str) -> str:
+        return key[0] if self.is_split else ""
+
+    def log_of(self, group: str) -> list[Entry]:
+        return [entry for entry in self.undecided if entry.group == group]
+
+    def latest(self) -> dict[str, Any]:
+        """The values that leaders work on, decided or not."""
+        return dict([*self.decided, *(write for entry in self.undecided for write in entry.writes)])
+
+    def after_fault(self) -> State:
+        return self._replace(faults_left=self.faults_left - 1)
+
+
+Step = Callable[[State], Iterable[State]]
+
+
+def execute(program: Program, elements: Programs) -> tuple[Outcome, Programs]:
+    if program.action == PUSH:
+        return program, (*elements, program)
+    return (elements[0] if elements else EMPTY), elements[1:]
+
+
+def programs_of(request: Request) -> list[Program]:
+    return [program for sequence in request.sequences for program in sequence]
+
+
+def is_blocking(program: Program) -> bool:
+    return program.action in (BLOCKING_POP, WATCHING_POP)
+
+
+def with_added(history: Programs, programs: Iterable[Program]) -> Programs:
+    return tuple(sorted([*history, *programs]))
+
+
+class Protocol:
+    def steps(self) -> list[Step]:
+        """A step may overdraw `faults_left`. The search drops such states."""
+        sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
+        return [*sender, self.arrive, self.resume_pop, self.drop_pop, self.decide, self.take_over, self.split]
+
+    # --- the sender ---
+
+    def send(self, state: State) -> Iterator[State]:
+        """Send the next programs of any connections that are ready, if they are for one group."""
+        ready = {one.connection for one in state.unsent} - state.closed - self.busy_connections(state)
+        slot = next(slot for slot in map(str, count()) if all(one.batch_key[1:] != slot for one in state.unanswered))
+        for choice in product(*[[(), *self.prefixes(state, connection)] for connection in sorted(ready)]):
+            programs = [program for sequence in choice for program in sequence]
+            groups = {state.group_of(program.key) for program in programs}
+            if len(groups) == 1 and (len(programs) == 1 or all(one.action != BLOCKING_POP for one in programs)):
+                request = Request(programs[0].key + slot, state.last_number + 1, tuple(filter(None, choice)))
+                yield state._replace(
+                    unsent=state.unsent.difference(programs),
+                    last_number=request.number,
+                    unanswered=state.unanswered | {request},
+                    in_flight=state.in_flight | {request},
+                )
+
+    def busy_connections(self, state: State) -> set[int]:
+        sent = [program for request in state.unanswered for program in programs_of(request)]
+        return {program.connection for program in (*sent, *state.declined)}
+
+    def prefixes(self, state: State, connection: int) -> list[Programs]:
+        """The sequences that a connection may send next. A blocking pop shares its sequence with no other program."""
+        first, *others = sorted(one for one in state.unsent if one.connection == connection)
+        if first.action == WATCHING_POP and not dict(state.decided).get(first.key):
+            return []
+        others = [] if is_blocking(first) else list(takewhile(lambda one: not is_blocking(one), others))
+        return [(first, *others[:length]) for length in range(len(others) + 1)]
+
+    def time_out(self, state: State) -> Iterator[State]:
+        """Repeat a batch, or ask for its outcome. That counts as a fault only if a reply could still come."""
+        answers = {entry.answer[0] for entry in state.undecided if entry.answer}
+        for request in sorted(state.unanswered):
+            after = state.after_fault() if request in state.in_flight | state.held | answers else state
+            for is_inquiry in (True,) if request.is_inquiry else (False, True):
+                again = request._replace(attempt=request.attempt + 1, is_inquiry=is_inquiry)
+                yield after._replace(
+                    unanswered=state.unanswered - {request} | {again}, in_flight=state.in_flight | {again}
+                )
+
+    def on_reply(self, state: State, request: Request, reply: Reply) -> State:
+        if request not in state.unanswered:
+            return state
+        unsent = state.unsent.union(programs_of(request))
+        state = state._replace(unanswered=state.unanswered - {request}, unsent=unsent)
+        for program, outcome in reply:
+            if outcome != NEXT_BATCH:
+                state = self.on_outcome(state._replace(unsent=state.unsent - {program}), program, outcome)
+        return state
+
+    def on_outcome(self, state: State, program: Program, outcome: Outcome) -> State:
+        if outcome == DECLINED:
+            return state._replace(declined=state.declined | {program})
+        if isinstance(outcome, Program):
+            state = state._replace(announced=with_added(state.announced, [program]))
+            return state if program.action == PUSH else self.deliver(state, program, outcome)
+        if is_blocking(program):
+            return state._replace(unsent=state.unsent | {program._replace(action=WATCHING_POP)})
+        return state
+
+    def deliver(self, state: State, pop: Program, element: Program) -> State:
+        if pop.connection in state.closed:
+            return state._replace(to_requeue=state.to_requeue | {element})
+        return state._replace(delivered=with_added(state.delivered, [element]))
+
+    def run_declined(self, state: State) -> Iterator[State]:
+        """Run a declined program as a transaction, which is one step of the model."""
+        for program in sorted(state.declined):
+            if not state.log_of(group := state.group_of(program.key)):
+                outcome, elements = execute(program, state.latest().get(program.key, ()))
+                entry = Entry(group, ((program.key, elements),), () if outcome == EMPTY else (program,))
+                after = self.apply(state._replace(declined=state.declined - {program}), entry)
+                yield self.on_outcome(after, program, outcome)
+
+    def requeue(self, state: State) -> Iterator[State]:
+        for element in sorted(state.to_requeue):
+            if not state.log_of(group := state.group_of(element.key)):
+                entry = Entry(group, ((element.key, (element, *state.latest()[element.key])),))
+                yield self.apply(state._replace(to_requeue=state.to_requeue - {element}), entry)
+
+    def close_connection(self, state: State) -> Iterator[State]:
+        for connection in sorted(self.busy_connections(state) - state.closed):
+            yield state.after_fault()._replace(closed=state.closed | {connection})
+
+    # --- the leader ---
+
+    def arrive(self, state: State) -> Iterator[State]:
+        for request in sorted(state.in_flight):
+            yield from self.serve(state._replace(in_flight=state.in_flight - {request}), request, may_hold=True)
+
+    def resume_pop(self, state: State) -> Iterator[State]:
+        """Run a held pop again, because its list was written or its time is up."""
+        for request in sorted(state.held):
+            yield from self.serve(state._replace(held=state.held - {request}), request, may_hold=False)
+
+    def drop_pop(self, state: State) -> Iterator[State]:
+        """Refuse a held pop, because the connection to its sender was interrupted."""
+        for request in sorted(state.held):
+            yield self.on_reply(state.after_fault()._replace(held=state.held - {request}), request, refusal(request))
+
+    def serve(self, state: State, request: Request, may_hold: bool) -> Iterator[State]:
+        record = state.latest().get(request.batch_key, Completion())
+        if self.is_superseded(request, record):
+            yield state
+        elif record.number == request.number and record.reply is not None:
+            yield self.answer_again(state, request, record.reply)
+        elif request.is_inquiry:
+            yield self.conclude(state, request, {}, None)
+        else:
+            yield self.run(state, request, None, may_hold)
+            if state.faults_left:
+                yield self.conclude(state.after_fault(), request, {}, None)  # The leader could not load a key.
+                for stop in product(programs_of(request), (DECLINED, NEXT_BATCH)):
+                    yield self.run(state.after_fault(), request, stop, False)
+
+    def is_superseded(self, request: Request, record: Completion) -> bool:
+        return (request.number, request.attempt) < (record.number, record.attempt)
+
+    def answer_again(self, state: State, request: Request, reply: Reply) -> State:
+        return self.append(state, Entry(state.group_of(request.batch_key), (), (), (request, reply)))
+
+    def run(self, state: State, request: Request, stop: Stop, may_hold: bool) -> State:
+        values, reply = state.latest(), []
+        written: dict[str, Programs] = {}
+        for sequence in request.sequences:
+            for program in sequence:
+                outcome: Outcome = DECLINED
+                if stop and program == stop[0]:
+                    outcome = stop[1]
+                elif self.may_use(state, request, program.key):
+                    outcome, values[program.key] = execute(program, values.get(program.key, ()))
+                reply.append((program, outcome))
+                if isinstance(outcome, Program):
+                    written[program.key] = values[program.key]
+                elif self.ends_sequence(outcome):
+                    break
+        if may_hold and not request.attempt and reply[0][0].action == BLOCKING_POP and reply[0][1] == EMPTY:
+            return state._replace(held=state.held | {request})
+        return self.conclude(state, request, written, tuple(reply))
+
+    def may_use(self, state: State, request: Request, key: str) -> bool:
+        return state.group_of(key) == state.group_of(request.batch_key)
+
+    def ends_sequence(self, outcome: str) -> bool:
+        return outcome != EMPTY
+
+    def conclude(self, state: State, request: Request, written: dict[str, Programs], reply: Reply | None) -> State:
+        """Append a batch's entry. Without a `reply`, the batch has not run."""
+        writes: dict[str, Programs | Completion] = dict(written)
+        if self.needs_record(request, bool(written)):
+            writes[request.batch_key] = Completion(request.number, request.attempt, reply)
+        effects = tuple(program for program, outcome in reply or () if isinstance(outcome, Program))
+        answer = (request, reply or refusal(request))
+        return self.append(state, Entry(state.group_of(request.batch_key), tuple(writes.items()), effects, answer))
+
+    def needs_record(self, request: Request, has_written: bool) -> bool:
+        return has_written or request.attempt > 0
+
+    # --- the log ---
+
+    def append(self, state: State, entry: Entry) -> State:
+        return state._replace(undecided=tuple(sorted([*state.undecided, entry], key=lambda one: one.group)))
+
+    def apply(self, state: State, entry: Entry) -> State:
+        effects = sorted([*state.effects, *entry.effects], key=lambda program: program.connection)
+        return state._replace(decided=frozenset(dict([*state.decided, *entry.writes]).items()), effects=tuple(effects))
+
+    def decide(self, state: State) -> Iterator[State]:
+        """Decide the oldest undecided entry of a group, and send its reply."""
+        for group in sorted({entry.group for entry in state.undecided}):
+            entry, undecided = state.log_of(group)[0], list(state.undecided)
+            undecided.remove(entry)
+            after = self.apply(state._replace(undecided=tuple(undecided)), entry)
+            yield self.on_reply(after, *entry.answer) if entry.answer else after
+
+    def take_over(self, state: State) -> Iterator[State]:
+        groups = {entry.group for entry in state.undecided} | {state.group_of(one.batch_key) for one in state.held}
+        for group in sorted(groups):
+            yield from self.end_term(state, group)
+
+    def split(self, state: State) -> Iterator[State]:
+        """Carry out a plan. The new groups serve only after the former one has drained."""
+        if not state.is_split:
+            yield from (after._replace(is_split=True) for after in self.end_term(state, ""))
+
+    def end_term(self, state: State, group: str) -> Iterator[State]:
+        """The next leader keeps any prefix of the undecided entries, without their replies, and gets the held pops."""
+        if not state.faults_left:
+            return
+        pops = {request for request in state.held if state.group_of(request.batch_key) == group}
+        others = tuple(entry for entry in state.undecided if entry.group != group)
+        after = state.after_fault()._replace(undecided=others, held=state.held - pops, in_flight=state.in_flight | pops)
+        yield after
+        for entry in state.log_of(group):
+            yield (after := self.apply(after, entry))
+
+
+def refusal(request: Request) -> Reply:
+    """The sender treats a batch that has not run as if the first program of each sequence had been declined."""
+    return tuple((sequence[0], DECLINED) for sequence in request.sequences)
