@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs(REDIS
 _OTHERS = {"HSET", "HSETNX", "HINCRBY", "HDEL", "HGETALL", "HLEN", "COPY", "RENAME", "EXISTS", "GET"}
 
 
-@pytest.mark.parametrize("connect", ["none"], indirect=True)
+@pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
 def test_newer_commands_reply_as_in_redis(connect: Connect, seeds: range) -> None:
     known = [*REDIS_8, *[line for line in (*LINES, *CONDITIONAL) if line.text.split()[0] in _OTHERS]]

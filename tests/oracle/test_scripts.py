@@ -20,7 +20,7 @@ pytestmark = [
     pytest.mark.extended,
     pytest.mark.foreign,
     pytest.mark.needs("redis-server"),
-    pytest.mark.parametrize("connect", ["none"], indirect=True),
+    pytest.mark.parametrize("connect", ["none", pytest.param("as_redis", marks=pytest.mark.slow)], indirect=True),
 ]
 
 EPISODES = 12

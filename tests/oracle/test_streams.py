@@ -26,7 +26,7 @@ def same_batch(redis: Any, quorate: Any) -> bool:
     return len(redis) == len(quorate) and all(map(but_for_times, redis, quorate))
 
 
-@pytest.mark.parametrize("connect", ["none"], indirect=True)
+@pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)
 @pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 30), marks=pytest.mark.slow)], ids=["few", "many"])
 def test_streams_reply_as_in_redis(connect: Connect, seeds: range) -> None:
     compared = {**COMPARED, b"EXEC": same_batch}
