@@ -21,13 +21,15 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
 import quorate
-from benchmarks.bulk_work.backup import compare, load_text
 from benchmarks.shared.local_nodes import QUORATE, Load, say
 from quorate.base.errors import QuorateError
+from quorate.server.backups.parts import chosen_backup
+from quorate.server.backups.reader import BackupReader
 from quorate_testing.trials.ground import command
 from quorate_testing.trials.namespaces import Namespaces
 
@@ -222,7 +224,7 @@ def run_lifecycle(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
         eventually(lambda: len(hosts._up()) == len(rest))
         say(f"restored: {hosts.run('restore', str(path / 'backups'))}")
     hosts.run("backup", str(path / "again"))
-    compare(path / "backups", path / "again")
+    compare_backups(path / "backups", path / "again")
 
 
 def checked_load(hosts: Hosts, rate: int, seconds: int) -> Load:
@@ -235,6 +237,19 @@ def report_errors(load: Load) -> None:
     checked, phases = load.finish()
     succeeded = phases[-1]["success"]
     say(f"  clients: {succeeded:.2%} succeeded, {checked['lost']} writes lost, {checked['unread']} keys not readable")
+
+
+def compare_backups(one: Path, other: Path) -> None:
+    readers = [BackupReader(chosen_backup(folder, None)) for folder in (one, other)]
+    differing = count = 0
+    for left, right in zip_longest(*(reader.records() for reader in readers)):
+        count += 1
+        differing += left != right
+    say(f"compared {count} records: {differing} differ")
+
+
+def load_text() -> str:
+    return f"load average {os.getloadavg()[0]:.0f} on {os.cpu_count()} cores"
 
 
 if __name__ == "__main__":

@@ -25,8 +25,7 @@ from itertools import permutations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.bulk_work.backup import load_text
-from benchmarks.multi_host.hosts import SECRET, eventually
+from benchmarks.multi_host.hosts import SECRET, eventually, load_text
 from benchmarks.multi_host.regional_cluster import HOSTS, RegionalCluster, RegionalLoad, Verdicts
 from benchmarks.shared.local_nodes import say
 from quorate.base.errors import QuorateError
