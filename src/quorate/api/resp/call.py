@@ -60,6 +60,7 @@ class Call(Session):
         return self.connection.open
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        self._announce()  # The events of a script's earlier writes come first.
         self.connection.server.publish(channel, message, sharded)
 
     def key(self, name: bytes) -> Key:

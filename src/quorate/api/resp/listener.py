@@ -272,6 +272,8 @@ class RespListener:
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
         """Send a message to the subscribers on all nodes. Counts those on this node, or with `as_redis` all."""
+        if self.announces:
+            self.store.notifications.send_announced()  # The message must not overtake the events of earlier commands.
         self.store.publish(channel, message, sharded)
         return self.subscriptions.deliver(channel, message, sharded) + self.subscriber_counts.elsewhere(
             channel, sharded

@@ -49,6 +49,9 @@ class Notifications(Protocol):
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
         """Report a committed change of a key."""
 
+    def send_announced(self) -> None:
+        """Send the announced changes now, instead of at the end of this iteration of the event loop."""
+
     def doubt(self) -> None:
         """Report that keys may change without an announcement, now or in the next seconds."""
 

@@ -35,6 +35,25 @@ def test_the_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any
     ]
 
 
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize(
+    ("conflicts", "lines"),
+    [
+        *[(one, ["SET k 1", "PUBLISH c:done 1"]) for one in ("siblings", "none")],
+        *[(one, ["MULTI", "SET k 1", "PUBLISH c:done 1", "EXEC"]) for one in ("siblings", "none")],
+        ("none", ["EVAL redis.call('set',KEYS[1],1);redis.call('publish','c:done',1) 1 k"]),
+        ("none", ["EVAL redis.call('set','k',1);redis.call('publish','c:done',1) 0"]),
+    ],
+)
+def test_a_message_does_not_overtake_the_events_of_earlier_writes(conflicts, node, lines):
+    cluster = Servers(conflicts)
+    cluster.client(1, "CONFIG SET as_redis yes")
+    listener = cluster.client(2, "CONFIG SET notify-keyspace-events EA", "PSUBSCRIBE *")
+    cluster.client(node).send(*lines)
+    assert listener.events() == ["set k", "done 1"]
+
+
 def test_writes_of_other_protocols_and_databases_have_events() -> None:
     cluster = Servers()
     listener = cluster.client(2, "CONFIG SET notify-keyspace-events K$", "PSUBSCRIBE *")

@@ -207,11 +207,11 @@ def _has_script(program: Program) -> bool:
 def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
     """`unannounced` are the program's keys if a client has begun to track keys since it was sent."""
     server = call.connection.server
-    for channel, message, sharded in ran.published:
-        server.publish(channel, message, sharded)
     notifications = server.store.notifications
     for key, named in ran.events:
         notifications.announce(*key, named, call.client)
+    for channel, message, sharded in ran.published:
+        server.publish(channel, message, sharded)
     if unannounced and server.announces:
         notifications.doubt()  # A script may have written keys that it has not declared.
         for key in unannounced:

@@ -108,7 +108,7 @@ class NotificationService:
         changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
         if changes or self.interest & TRACKS:
             if not self._queued_changes:
-                self._ports.scheduler.call_soon(self._send)
+                self._ports.scheduler.call_soon(self.send_announced)
             self._queued_changes += changes or [Changed(bucket, key, client)]
 
     def _events_to_publish(self, bucket: bytes, events: Iterable[Event]) -> dict[bytes, bytes]:
@@ -129,7 +129,7 @@ class NotificationService:
     def doubt(self) -> None:
         self._doubt_ends_ms = self._ports.clock.monotonic_ms() + _DOUBT_MS
 
-    def _send(self) -> None:
+    def send_announced(self) -> None:
         queued, self._queued_changes, transport = self._queued_changes, [], self._ports.transport
         for begin in range(0, len(queued), CHANGES_PER_MESSAGE):
             message = KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE])
