@@ -1,8 +1,9 @@
 """Deletes all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
-All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`), however few keys they
-hold. Deleting the keys of a listing would tear transactions, which can change or create keys in between. So would a
-list of the buckets: a user's rights such as `app*` become wildcards in the ring.
+All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Deleting the keys of a
+listing would tear transactions, which can change or create keys in between. So would a list of the buckets: a user's
+rights such as `app*` become wildcards in the ring. Only if the keys are few, and their leader confirms that nothing was
+written since the listing began, does one commit delete them. That is the case of a test suite, and much cheaper.
 
 A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because that change
 needs all members.
@@ -18,29 +19,41 @@ from typing import Final, NamedTuple
 from quorate.base import databases, steps
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
-from quorate.base.keyspace import ALL_BUCKETS, split_name
+from quorate.base.keyspace import ALL_BUCKETS, BATCH_KEY_PREFIX, DEFAULT_BUCKET, split_name
+from quorate.data import events
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
-from quorate.data.listing import Pages
+from quorate.data.keys import Key
+from quorate.data.listing import Pages, few_to_write
 from quorate.data.session import Failed, Session
 from quorate.data.tables import protection
 from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, ClusterAdmin
 from quorate.metadata.bucket_epochs import is_wildcard, matching, wildcard
+from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import CommitResult
 
+COMMITTED_KEYS_MAX: Final = 100
+"""With more keys, one commit would cost more than a ring change."""
 DROPPED_KEYS_MIN: Final = 1_000
 """An always-writable bucket is emptied by a ring change once the listing has found this many keys in it."""
 LISTED_PAGES_MAX: Final = 10
 """After this many pages, one ring change empties all always-writable buckets. The listing would also have to pass
 through those that the flush spares, however large they are."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
+_LISTED_BUCKETS_MAX: Final = 3
+"""Listing more buckets one by one would cost as much as a ring change."""
+_COMMIT_ATTEMPTS: Final = 2
+"""The first attempt also fails if this node had not yet received the leader's last entry."""
+_ABSENT_KEY: Final = BATCH_KEY_PREFIX + b"flush"
 
 
 class Flushed(NamedTuple):
     keys: int
-    """The number of keys that were deleted one by one."""
+    """The number of keys that were deleted by name."""
     buckets: list[bytes]
     """The buckets that were deleted as a whole."""
 
@@ -76,10 +89,11 @@ class Flush:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
         await protection.check_deletion(self._session, filter(self._reaches, self._named))
         transactional, always_writable = self._scope(True), self._scope(False)
-        if transactional.buckets and (failure := await self._drop(transactional)):
+        deleted = await self._delete_together(transactional) if transactional.buckets else 0
+        if deleted is None and (failure := await self._drop(transactional)):
             raise Failed(failure)
         is_done = not always_writable.buckets and not self._is_listing_needed
-        return Flushed(0 if is_done else await self._delete_listed(always_writable), self._dropped)
+        return Flushed((deleted or 0) + (0 if is_done else await self._delete_listed(always_writable)), self._dropped)
 
     def _scope(self, is_transactional: bool) -> _Scope:
         """The `conflicts=none` buckets to empty, or the always-writable ones."""
@@ -102,6 +116,43 @@ class Flush:
     def _is_transactional(self, bucket: bytes) -> bool:
         properties = self._session.store.bucket_properties
         return properties(bucket).serialised or properties(bucket, True).serialised
+
+    async def _delete_together(self, scope: _Scope) -> int | None:
+        """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""
+        session, store = self._session, self._session.database.store
+        has_wildcards = any(map(is_wildcard, scope.buckets))
+        # Only a ring change reaches the caches of tables, and of clients that track keys.
+        has_tables = any(bucket.startswith(BUCKET_PREFIX) and self._reaches(bucket) for bucket in self._named)
+        if has_tables or store.notifications.interest & TRACKS:
+            return None
+        for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
+            position: int = await steps.Wait(store.transactions().log_position)
+            keys = await self._few_keys([] if has_wildcards else scope.buckets) if position else None
+            if keys is None:
+                return None
+            # Even an empty listing needs the leader's confirmation: it can miss a key that is being renamed.
+            absent = (next(filterfalse(is_wildcard, scope.buckets), DEFAULT_BUCKET), _ABSENT_KEY)
+            result: CommitResult | Failure = await steps.Wait(
+                partial(store.transactions().delete_at, position, keys or [absent])
+            )
+            if isinstance(result, Failure):
+                if result.kind == "unknown":
+                    raise Failed(result)
+                return None
+            if result.done:
+                session.has_written, session.progress = True, f"{len(keys)} keys deleted, then"
+                for key in keys:
+                    session.note(key, [events.DELETED])
+                return len(keys)
+        return None
+
+    async def _few_keys(self, only: list[bytes]) -> list[Key] | None:
+        """List the `conflicts=none` keys to delete. None if that fails, or if they are too many."""
+        session = self._session.fork()
+        names = await session.outcome(few_to_write(session, self._pattern, COMMITTED_KEYS_MAX, only))
+        if names is None or isinstance(names, Failure):
+            return None
+        return [key for key in map(split_name, names) if self._reaches(key[0]) and self._is_transactional(key[0])]
 
     async def _drop(self, scope: _Scope) -> Failure | None:
         """Empty whole buckets. Returns a failure, without emptying any, if that is not possible now."""

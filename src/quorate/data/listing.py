@@ -81,6 +81,12 @@ class Pages:
         return names
 
 
+async def few_to_write(session: Session, pattern: KeyPattern, limit: int, only: Sequence[bytes]) -> list[bytes] | None:
+    """Return all matching names in the buckets that the user may write, or None if one page cannot hold them."""
+    found, cursor = await _page(session, pattern, "", limit, True, only)
+    return None if cursor else found
+
+
 async def scan(
     session: Session, pattern: KeyPattern, cursor: str, count: int, type_name: str, found_min: int = 0
 ) -> tuple[list[bytes], str]:

@@ -55,7 +55,8 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0
-    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
+    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction. In a
+    `COMMIT_ALL`, 0 or the position at which the group's log must still end (`Transactions.delete_at`)."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()

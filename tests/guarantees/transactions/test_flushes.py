@@ -6,6 +6,7 @@ import pytest
 from hiredis import ReplyError
 
 from quorate.base.feature_level import LEVEL_0_12
+from quorate.data import flush
 from quorate.metadata.bucket_epochs import is_wildcard
 from quorate.node.consistent.groups.pause import LeaderPause
 from quorate.values.transactions.protocol import APPLY, COMMIT
@@ -19,6 +20,12 @@ TRANSACTIONS = {
     "script": lambda keys: [["EVAL", INCR_ALL, len(keys), *keys]],
     "MSET": lambda keys: [["MSET", *[word for key in keys for word in (key, 1)]]],
 }
+
+
+@pytest.fixture(params=["one commit", "ring change"])
+def both_ways(request, monkeypatch):
+    if request.param == "ring change":
+        monkeypatch.setattr(flush, "_COMMIT_ATTEMPTS", 0)
 
 
 def client_with(cluster, *rights):
@@ -106,6 +113,7 @@ def test_a_flush_leaves_no_key_that_a_rename_has_moved_to_a_new_bucket(command, 
     assert flusher.reply() == b"OK" and len(names) > 2 and mover.call("EXISTS", *names) == 0
 
 
+@pytest.mark.usefixtures("both_ways")
 def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
     cluster = TransactionCluster()
     admin, flusher = cluster.client(1), client_with(cluster, "app*", "redis-*")
@@ -119,6 +127,7 @@ def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
     assert isinstance(admin.call("KV.DROP", "a*:"), ReplyError)  # Only a flush takes wildcards.
 
 
+@pytest.mark.usefixtures("both_ways")
 def test_a_flush_with_wildcards_keeps_the_ring_readable_for_the_previous_release(monkeypatch):
     cluster = TransactionCluster()
     flusher = client_with(cluster, "app*")
@@ -141,6 +150,7 @@ def test_a_flush_in_multi_keeps_its_place_or_is_refused():
 
 
 @pytest.mark.sample(1)
+@pytest.mark.usefixtures("both_ways")
 @pytest.mark.parametrize("step", [COMMIT, APPLY])
 @pytest.mark.parametrize("keys", [["b:x", "redis-db-1:y"], ["redis-db-1:y", "z:x"]], ids=["primary", "intent"])
 def test_flushing_one_database_keeps_an_interrupted_transactions_outcome_in_the_other(step, keys):
@@ -211,3 +221,42 @@ def test_a_write_whose_outcome_a_flush_has_erased_does_not_keep_its_client_waiti
     monkeypatch.setattr(LeaderPause, "everywhere", do_nothing)  # As at feature level 10.
     errors = [reply for reply in replies_during_flushes(TransactionCluster()) if isinstance(reply, ReplyError)]
     assert {str(error).split()[0] for error in errors} == {"UNKNOWN"}
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_a_small_idle_database_is_flushed_without_a_ring_change(command, node):
+    cluster = TransactionCluster()
+    writer, flusher, version = cluster.client(1), cluster.client(node), cluster.nodes[1].view.version
+    for _ in range(2):
+        writer.multi([["SET", "k", 1], ["RPUSH", "b:l", 1], ["SET", "redis-db-1:k", 1]])
+        cluster.world.run(100)
+        assert [flusher.call(command), flusher.call(command), writer.call("KEYS", "*")] == [b"OK", b"OK", []]
+        assert writer.call("EXISTS", "redis-db-1:k") == (command == "FLUSHDB")
+    assert cluster.nodes[1].view.version == version
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("write", ["COPY b:k c:k", "RENAME b:k c:k", "MSET b:k 2 c:k 2"])
+def test_a_write_after_the_listing_of_a_small_database_is_flushed_too(node, write, monkeypatch):
+    cluster = TransactionCluster()
+    writer, flusher, transactions = cluster.client(1), cluster.client(node), cluster.nodes[node].transactions()
+    writer.call("SET", "b:k", 1)
+    cluster.world.run(100)
+    delete_at, held = transactions.delete_at, []
+    monkeypatch.setattr(transactions, "delete_at", lambda *arguments: held.append(arguments))
+    flusher.send(["FLUSHDB"])
+    cluster.run_until(lambda: held)
+    assert not isinstance(writer.call(*write.split()), ReplyError)
+    monkeypatch.undo()
+    delete_at(*held[0])
+    assert flusher.reply() == b"OK" and writer.call("KEYS", "*") == []
+
+
+@pytest.mark.extended
+def test_a_database_too_large_for_one_commit_is_flushed_too():
+    client = TransactionCluster().client(1)
+    client.call("MSET", *[word for at in range(flush.COMMITTED_KEYS_MAX + 1) for word in (f"b:{at}", 1)])
+    assert client.call("FLUSHDB") == b"OK" and client.call("DBSIZE") == 0

@@ -209,6 +209,14 @@ class Transactions(Protocol):
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
         """Write all keys or none, at one moment between the call and the reply."""
 
+    def log_position(self, reply: Callable[[int], None]) -> None:
+        """Reply with a position for `delete_at`, or with 0 unless one group, with this node, has all keys."""
+
+    def delete_at(
+        self, position: int, keys: Sequence[KeyName], reply: Callable[[CommitResult | Failure], None]
+    ) -> None:
+        """Delete all of `keys`, but only if no `conflicts=none` key at all was written since `log_position`."""
+
     def group_for(self, keys: Sequence[KeyName]) -> Group:
         """Return the group whose leader can run a program on these keys now, or () if there is none."""
 

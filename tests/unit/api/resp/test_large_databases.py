@@ -24,6 +24,7 @@ ALWAYS_WRITABLE = BucketProperties()
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 10)
     monkeypatch.setattr(flush, "DROPPED_KEYS_MIN", 10)
+    monkeypatch.setattr(flush, "COMMITTED_KEYS_MAX", 10)
     monkeypatch.setattr(all_keys, "LISTED_KEYS_MAX", 10)
     monkeypatch.setattr(key_count, "CHUNK_RECORDS", 2)
     monkeypatch.setattr(key_count, "PAGE_MS", 0)

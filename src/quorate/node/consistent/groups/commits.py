@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -22,6 +23,7 @@ from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.proposals import may_have_dropped_completion
+from quorate.replica.registers.tail import Tail
 from quorate.values.elements.changes import are_possible
 from quorate.values.plain.operations import FORGOTTEN
 from quorate.values.registers.register_values import RegisterValue, Result
@@ -50,6 +52,11 @@ def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) 
         key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
         found[key] = live_buckets.with_own_context(put) if view.has_bucket_epochs else put
     return found
+
+
+def position_of(tail: Tail) -> int:
+    """A nonzero hash of the ballot of the last entry. It changes with every write, takeover and ring change."""
+    return xxh3_64_intdigest(msgspec.msgpack.encode(tail.last)) >> 1 | 1
 
 
 def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:

@@ -28,12 +28,13 @@ from quorate.node.consistent.groups.commits import (
     apply_all,
     may_commit_together,
     others_of,
+    position_of,
     result_without_running,
 )
 from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot, latest_record, mark_transaction
 from quorate.node.consistent.groups.leader import Leader, Reply
 from quorate.node.consistent.groups.loads import Loads
-from quorate.node.consistent.groups.programs import GroupKeys
+from quorate.node.consistent.groups.programs import NOT_RUN, GroupKeys
 from quorate.node.consistent.groups.waiting_pops import WaitingPops
 from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.proposals import OwnEvents, apply_once
@@ -209,6 +210,8 @@ class Executor:
         refusal = None
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
             keys, refusal = keys[:1], NEEDS_INTENTS
+        if step.transaction and (leader.records or step.transaction != position_of(leader.tail)):
+            keys, refusal = keys[:1], NOT_RUN
         if self._may_wait and self._awaits_disk(job, keys):
             return False
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}

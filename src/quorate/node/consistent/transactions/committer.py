@@ -29,6 +29,7 @@ from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.batch_keys import BatchKeys
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS, OwnCommitRecords
+from quorate.node.consistent.transactions.guarded_deletes import GuardedDeletes
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
 from quorate.node.consistent.transactions.steps import Answer, ask_primary, in_slices, send, send_some, send_to_all
@@ -80,6 +81,8 @@ class Committer:
         self._backup_pause = backup_pause
         self._read_speculatively = partial(read_speculatively, node, groups)
         self._one_round = OneRoundCommits(node, groups, self.label, self.inquiry)
+        deletes = GuardedDeletes(node, groups, self._one_round, backup_pause)
+        self.log_position, self.delete_at = deletes.log_position, deletes.delete_at
         self.watches = watches = Watches(node, groups)
         self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
         self.has_waiting_pop = watches.has_waiting_pop

@@ -1,0 +1,69 @@
+"""Deletes the keys of a listing in one entry, unless their group has appended any other entry since the listing began.
+
+That makes the listing and the deletes one transaction, which even a new key aborts. A flush of a small, idle database
+uses it instead of a ring change, which costs several times as much (`data.flush`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.base.failure import Failure
+from quorate.base.feature_level import LEVEL_0_12
+from quorate.base.keyspace import ALL_BUCKETS
+from quorate.dynamo.ring.buckets import DEFAULTS
+from quorate.net.waits import run
+from quorate.node.common.context import NodeContext
+from quorate.node.consistent.groups.commits import position_of
+from quorate.node.consistent.groups.service import Groups
+from quorate.node.consistent.transactions.backup_pause import BackupPause
+from quorate.node.consistent.transactions.one_round import OneRoundCommits
+from quorate.values.intent_types import KeyName, Step
+from quorate.values.requests import PutRequest
+from quorate.values.transactions.protocol import COMMIT_ALL, CommitRequest, CommitResult, Group
+
+
+class GuardedDeletes:
+    """`values.transactions.protocol.Transactions` describes the methods."""
+
+    def __init__(self, node: NodeContext, groups: Groups, one_round: OneRoundCommits, pause: BackupPause) -> None:
+        self._node = node
+        self._groups = groups
+        self._one_round = one_round
+        self._backup_pause = pause
+
+    def log_position(self, reply: Callable[[int], None]) -> None:
+        view, tails = self._node.view, self._node.storage.tails
+        tail = tails.tails.get(self._only_group())
+        if tail is None or view.level < LEVEL_0_12 or view.ring.transition is not None:
+            reply(0)
+            return
+        position = position_of(tail)
+        # A listing might miss an entry that is not decided yet.
+        tails.when_applied(ALL_BUCKETS, lambda is_applied: reply(position if is_applied else 0))
+
+    def _only_group(self) -> Group:
+        """The group that has all `conflicts=none` keys, or () if there is none."""
+        view = self._node.view
+        buckets = [view.bucket(DEFAULTS), *view.named().values()]
+        if any(bucket.converting for bucket in buckets):
+            return ()
+        schemes = sorted({bucket.scheme for bucket in buckets if bucket.serialised})
+        placements = dict.fromkeys([placement for scheme in schemes for placement in view.placements_of(scheme)])
+        groups = {self._groups.voters_of(placement) for placement in placements}
+        return groups.pop() if len(groups) == 1 else ()
+
+    def delete_at(
+        self, position: int, keys: Sequence[KeyName], reply: Callable[[CommitResult | Failure], None]
+    ) -> None:
+        live = self._node.view.bucket_epochs.live
+        puts = [PutRequest(live(bucket), key, delete=True) for bucket, key in keys]
+        put = replace(puts[0], step=Step(COMMIT_ALL, position, puts=msgspec.msgpack.encode(puts[1:])))
+        if not self._one_round.group_of([(one.bucket, one.key) for one in puts]):
+            reply(CommitResult(False))
+            return
+        run(self._backup_pause.outside(partial(self._one_round.commit, CommitRequest(puts, {}), put)), reply)
