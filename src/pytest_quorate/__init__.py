@@ -56,7 +56,7 @@ def quorate_cluster(
     """
     import quorate  # noqa: PLC0415 - see the module's docstring
 
-    nodes, as_redis = kind = _kind(request.node, quorate_options)
+    nodes, as_redis = kind = _cluster_kind(request.node, quorate_options)
     cluster = _quorate_clusters.get(kind)
     if cluster is not None:
         try:
@@ -80,7 +80,7 @@ def quorate_db(quorate_cluster: LocalCluster) -> Client:
     return quorate_cluster.client
 
 
-def _kind(test: pytest.Item, defaults: dict[str, Any]) -> tuple[int, bool]:
+def _cluster_kind(test: pytest.Item, defaults: dict[str, Any]) -> tuple[int, bool]:
     """Return `nodes` and `as_redis`. A test's marker overrides those of its class and module, and the defaults."""
     options = {"nodes": 1, "as_redis": False} | defaults
     markers = list(test.iter_markers("quorate"))

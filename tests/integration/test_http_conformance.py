@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
 from quorate.api.http.openapi import openapi_document
-from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
+from quorate.api.http.routes import COMMON_ANSWERS, COMMON_WRITE_ANSWERS, ROUTES
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -29,7 +29,7 @@ NAMES = (
     "unsupported_method",
 )
 BUGS = range(500, 503)
-DOCUMENT = openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)
+DOCUMENT = openapi_document(ROUTES, COMMON_ANSWERS, COMMON_WRITE_ANSWERS)
 OPERATIONS = [
     f"{method.upper()} {path}"
     for path, methods in DOCUMENT["paths"].items()

@@ -176,9 +176,9 @@ def test_the_reconnect_delay_grows_within_its_bounds() -> None:
 
 def test_the_filter_for_repeated_log_messages_is_bounded_and_can_be_reset() -> None:
     once = OnceLog(capacity=2)
-    assert once.first("a", "x") and once.first("a", "y")
-    assert not once.first("a", "x")
-    assert once.first("b", "x"), "this pushes out the oldest, (a, y)"
-    assert not once.first("a", "x") and once.first("a", "y")
+    assert once.is_first("a", "x") and once.is_first("a", "y")
+    assert not once.is_first("a", "x")
+    assert once.is_first("b", "x"), "this pushes out the oldest, (a, y)"
+    assert not once.is_first("a", "x") and once.is_first("a", "y")
     once.forget("a")
-    assert once.first("a", "x")
+    assert once.is_first("a", "x")

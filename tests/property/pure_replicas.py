@@ -10,7 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf
 
-from quorate.dynamo.versions.actor import EpochCounter, first_epoch, make_actor, remembers, reusable_actor, vouches
+from quorate.dynamo.versions.actor import (
+    EpochCounter,
+    first_epoch,
+    make_actor,
+    may_reuse_marker,
+    remembers,
+    reusable_actor,
+)
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import (
     EMPTY_CONTEXT,
@@ -104,7 +111,7 @@ def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
     disk = store.disk
     if (
         disk.record is not None
-        and vouches(disk.marker, store.floor_epoch, store.member)
+        and may_reuse_marker(disk.marker, store.floor_epoch, store.member)
         and remembers(disk.marker, disk.record.clock, seen)
     ):
         return reusable_actor(disk.marker, disk.record, seen) or store.mint()
@@ -127,7 +134,7 @@ def epoch_per_key(store: PureStore, seen: VersionVector) -> Actor:
 def floor_never_raised(store: PureStore, seen: VersionVector) -> Actor:
     """Control: markers are trusted whatever happened to the disk."""
     disk = store.disk
-    if disk.record is not None and vouches(disk.marker, 0, store.member):
+    if disk.record is not None and may_reuse_marker(disk.marker, 0, store.member):
         return reusable_actor(disk.marker, disk.record, seen) or store.mint()
     return store.mint()
 

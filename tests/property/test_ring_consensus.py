@@ -47,7 +47,12 @@ class ModelState:
 
     def key(self) -> tuple[Any, ...]:
         told = tuple(
-            (number, tuple(sorted(p._promises)), None if p._assents is None else tuple(sorted(p._assents)), p.value)
+            (
+                number,
+                tuple(sorted(p._promises)),
+                None if p._accepting_voters is None else tuple(sorted(p._accepting_voters)),
+                p.value,
+            )
             for number, p in self.proposers.items()
         )
         return (tuple(self.states.values()), told, self.messages)
@@ -85,7 +90,7 @@ def state_after(world: ModelState, event: tuple[int, int, Any], lasting: bool) -
     proposers = {**world.proposers, to: copy.copy(world.proposers[to])}
     proposer = proposers[to]
     proposer._promises = dict(proposer._promises)
-    proposer._assents = None if proposer._assents is None else list(proposer._assents)
+    proposer._accepting_voters = None if proposer._accepting_voters is None else list(proposer._accepting_voters)
     sent = {(to, other, question) for other, question in proposer.on_reply(sender, message)}
     return ModelState(world.states, proposers, world.messages | sent)
 

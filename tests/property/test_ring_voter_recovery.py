@@ -49,7 +49,12 @@ class ModelState:
 
     def key(self) -> Any:
         told = tuple(
-            (tuple(sorted(p._promises)), None if p._assents is None else tuple(sorted(p._assents)), p.value, p.outcome)
+            (
+                tuple(sorted(p._promises)),
+                None if p._accepting_voters is None else tuple(sorted(p._accepting_voters)),
+                p.value,
+                p.outcome,
+            )
             for p in self.proposers
         )
         return self.states, told, frozenset(self.messages), self.wiped, self.answers
@@ -123,7 +128,7 @@ def copied(world: ModelState, number: int) -> tuple[tuple[Proposer, Proposer], P
     """Return the proposers, with that of `number` replaced by a mutable copy, and that copy."""
     proposer = copy.copy(world.proposers[number - 1])
     proposer._promises = dict(proposer._promises)
-    proposer._assents = None if proposer._assents is None else list(proposer._assents)
+    proposer._accepting_voters = None if proposer._accepting_voters is None else list(proposer._accepting_voters)
     return ((proposer, world.proposers[1]) if number == 1 else (world.proposers[0], proposer)), proposer
 
 

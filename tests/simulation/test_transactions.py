@@ -10,7 +10,7 @@ import pytest
 
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs, run
-from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread
+from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread_keys
 from quorate_testing.sim.transactions.intents import leftovers, progress
 from quorate_testing.sim.transactions.run import TransactionSimulation
 from tests.simulation.tiers import tiers
@@ -63,7 +63,7 @@ def test_the_transaction_workload_is_deterministic() -> None:
 
 def _ask(simulation: TransactionSimulation, number: int, dialogue: Dialogue[Answer]) -> Answer:
     answers: list[Answer] = []
-    simulation.load.converse(number, dialogue, answers.append)
+    simulation.load.run_dialogue(number, dialogue, answers.append)
     while not answers:
         simulation.loop.run_until(simulation.loop.now_us + 5_000)
     return answers[0]
@@ -73,7 +73,7 @@ def _ask(simulation: TransactionSimulation, number: int, dialogue: Dialogue[Answ
 @pytest.mark.slow
 def test_keys_are_whole_and_usable_within_two_seconds_whenever_the_coordinator_dies(power: bool) -> None:
     options = SimOptions(workload="transactions", faults=(), nodes=5, regions=1, durability="fsync")
-    simulation, keys, steps = TransactionSimulation(1, options), spread("counter", 3), Counter[str]()
+    simulation, keys, steps = TransactionSimulation(1, options), spread_keys("counter", 3), Counter[str]()
     cluster, table = simulation.cluster, simulation.load.table
     end: Callable[[int], object] = cluster.lose_power if power else cluster.kill
     count, died_us = 0, 0

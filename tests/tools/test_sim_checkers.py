@@ -364,7 +364,7 @@ def test_a_damaged_record_does_not_count_as_a_copy() -> None:
     for member in (1, 2):
         lab.store(member, FIRST)
     assert lab.may_lose(1)
-    lab.disks[2].flip(KEY, 200)
+    lab.disks[2].flip_bit(KEY, 200)
     assert not lab.may_lose(1) and lab.may_lose(2)
     lab.hint(4, 3, FIRST)
     assert lab.may_lose(1), "the hint is a copy"

@@ -134,7 +134,7 @@ def test_a_bit_flip_changes_one_bit_and_is_erased_by_the_next_write() -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"\x00\x00\x00"), (Space.DATA, b"other", b"\x00")])
     for bit in (0, 9, 1_000_003):
-        lab.disk.flip(b"k", bit)
+        lab.disk.flip_bit(b"k", bit)
     assert sum(byte.bit_count() for byte in lab.disk.values[Space.DATA][b"k"]) == 3
     assert lab.disk.values[Space.DATA][b"other"] == b"\x00"
     engine.write([(Space.DATA, b"k", b"new")])

@@ -365,7 +365,7 @@ def _family(series: Series, facts: Facts) -> Metric:
     if series.kind == "histogram":
         histograms = HistogramMetricFamily(series.name, series.help, labels=series.labels)
         for labels, histogram in series.read(facts):
-            histograms.add_metric(labels, _cumulative(histogram), histogram.sum_ms / 1000)
+            histograms.add_metric(labels, _cumulative_buckets(histogram), histogram.sum_ms / 1000)
         return histograms
     kind = CounterMetricFamily if series.kind == "counter" else GaugeMetricFamily
     family = kind(series.name, series.help, labels=series.labels)
@@ -374,6 +374,6 @@ def _family(series: Series, facts: Facts) -> Metric:
     return family
 
 
-def _cumulative(histogram: LatencyHistogram) -> list[tuple[str, float]]:
+def _cumulative_buckets(histogram: LatencyHistogram) -> list[tuple[str, float]]:
     """Convert `histogram` to Prometheus buckets: each upper bound in seconds, and the number of requests within it."""
     return list(zip([*_BOUNDS, "+Inf"], accumulate(histogram.counts), strict=True))

@@ -118,9 +118,9 @@ class Logins:
         """Maps the digest of valid credentials to their user and salt."""
         self._known_logins: dict[tuple[str, bytes], bool] = {}
         """The pairs of address and digest that have logged in before. They bypass the rate limit."""
-        self._forgiven_ms: dict[str, float] = {}
+        self._failures_expire_ms: dict[str, float] = {}
         """For each address, the time at which all its failures will have expired."""
-        self._waiting: dict[tuple[str, bytes], list[Callable[[Outcome], None]]] = {}
+        self._pending_logins: dict[tuple[str, bytes], list[Callable[[Outcome], None]]] = {}
         """The callbacks of logins in progress, by address and digest. Identical logins count as one attempt."""
         self._queue: dict[bytes, _Entry] = {}
         """The credentials that wait to be hashed, by digest, oldest first."""
@@ -152,7 +152,7 @@ class Logins:
         renewed = self.renewed(login)
         return Account(login.account.name, User()) if renewed is None else renewed.account
 
-    def welcome(self, login: Login, address: str) -> None:
+    def log_login(self, login: Login, address: str) -> None:
         """Write a successful login to the audit log."""
         user = self.users.get(login.account.name)
         old = user is not None and user.passwords[-1].salt != login.salt
@@ -163,16 +163,16 @@ class Logins:
         digest = hashlib.blake2b(b"%d %b%b" % (len(user), user, password), key=self._key, digest_size=16).digest()
         host = _address_group(host_of(address))
         name = user.decode(errors="backslashreplace")
-        login = self._random(name, password)
+        login = self._generated_password_login(name, password)
         if login is None and (host, digest) in self._known_logins:
             login = self._cached_login(digest)
         if login is not None:
             reply(login)
             return
-        if (host, digest) in self._waiting:
-            self._waiting[host, digest].append(reply)
+        if (host, digest) in self._pending_logins:
+            self._pending_logins[host, digest].append(reply)
             return
-        self._waiting[host, digest] = [reply]
+        self._pending_logins[host, digest] = [reply]
 
         def judged(outcome: Outcome) -> None:
             if outcome is not WRONG:
@@ -180,7 +180,7 @@ class Logins:
             if isinstance(outcome, Login):
                 _remember(self._known_logins, (host, digest), True)
                 self._failures.pop(host, None)
-            for tell in self._waiting.pop((host, digest)):
+            for tell in self._pending_logins.pop((host, digest)):
                 if isinstance(outcome, Refusal):
                     self.audit.login(name, address, outcome.message)
                 tell(outcome)
@@ -207,7 +207,7 @@ class Logins:
         else:
             self._hash(name, password, digest, host, reply)
 
-    def _random(self, name: str, password: bytes) -> Login | None:
+    def _generated_password_login(self, name: str, password: bytes) -> Login | None:
         """Return the login if `password` is one of the user's generated passwords, which need no rate limit."""
         user = self.users.get(name)
         match = None if user is None else matching_random(password, user.passwords)
@@ -276,18 +276,18 @@ class Logins:
         """Return how long a login from `host` must wait. The login counts as a failure until `_clear_failures` is
         called."""
         now_ms = self._clock.monotonic_ms()
-        forgiven_ms = max(now_ms, self._forgiven_ms.pop(host, 0.0)) + FAILURE_MS
-        _remember(self._forgiven_ms, host, forgiven_ms, ADDRESSES_MAX)
+        forgiven_ms = max(now_ms, self._failures_expire_ms.pop(host, 0.0)) + FAILURE_MS
+        _remember(self._failures_expire_ms, host, forgiven_ms, ADDRESSES_MAX)
         _remember(self._failures, host, self._failures.pop(host, 0) + 1, ADDRESSES_MAX)
         return forgiven_ms - now_ms - FREE_FAILURES * FAILURE_MS
 
     def _clear_failures(self, host: str) -> None:
         if host in self._failures:
             self._failures[host] -= 1
-        if host in self._forgiven_ms:
-            self._forgiven_ms[host] -= FAILURE_MS
-            if self._forgiven_ms[host] <= self._clock.monotonic_ms():
-                del self._forgiven_ms[host]
+        if host in self._failures_expire_ms:
+            self._failures_expire_ms[host] -= FAILURE_MS
+            if self._failures_expire_ms[host] <= self._clock.monotonic_ms():
+                del self._failures_expire_ms[host]
 
 
 def _remember(table: dict[Any, Any], key: Any, value: Any, entries_max: int = REMEMBERED_MAX) -> None:

@@ -31,7 +31,7 @@ def lacks_certificate(transport: asyncio.BaseTransport) -> bool:
     return context is not None and context.verify_mode != ssl.CERT_NONE and not transport.get_extra_info("peercert")
 
 
-def has_all(transport: asyncio.BaseTransport | None) -> bool:
+def has_sent_all(transport: asyncio.BaseTransport | None) -> bool:
     """True if a closing TLS connection has sent all its data, and only waits for the client to confirm the close."""
     if transport is None:
         return True

@@ -85,7 +85,7 @@ def finished(work: Generator[object, None, T]) -> T:
         return result
 
 
-def immediately(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never actually suspends, and return its result."""
     values: list[Any] = [None]
     try:

@@ -132,9 +132,9 @@ class Task:
         if outcome is None or isinstance(outcome, (int, float)):
             self._end_step(outcome)
         else:
-            run(self._drive(outcome))
+            run(self._await_step(outcome))
 
-    async def _drive(self, step: RunningStep) -> None:
+    async def _await_step(self, step: RunningStep) -> None:
         """Like `await step`, but it abandons the step if the task stops, or if a wait raises as it starts."""
 
         def start(wait: Wait[Any], resume: Callable[[Any], None]) -> None:

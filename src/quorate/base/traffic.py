@@ -11,7 +11,7 @@ from collections import deque
 from typing import Final
 
 SAMPLES_WANTED: Final = 500
-SAMPLES_SURE: Final = 3
+SAMPLES_CERTAIN: Final = 3
 """A key with fewer samples is not reported as hot, unless every request was sampled."""
 PERIODS: Final = 12
 KEYS_KEPT: Final = 64
@@ -100,7 +100,7 @@ class Traffic:
         seconds = max(1.0, (now_ms - begun_ms) / 1000)
         order: list[tuple[int, tuple[bytes, bytes]]] = []
         for name, use in totals.items():
-            if use.samples >= min(SAMPLES_SURE, use.reads + use.writes):
+            if use.samples >= min(SAMPLES_CERTAIN, use.reads + use.writes):
                 order.append((-use.reads - use.writes, name))
         names = [pair[1] for pair in sorted(order)[:KEYS_KEPT]]
         return [(one[0], one[1], totals[one].reads / seconds, totals[one].writes / seconds) for one in names]

@@ -65,7 +65,7 @@ class _Value:
                 error.repeat = partial(self._run, command, convert)
             raise
         except WrongType:
-            raise await self._other_type(timeout_ms) from None
+            raise await self._wrong_type_error(timeout_ms) from None
         try:
             return convert(reply)
         except WrongType as error:
@@ -84,7 +84,7 @@ class _Value:
         command = self._command(f"{verb}FLOAT", *field, _text(amount), expects=bytes, safety=Safety.ONCE)
         return await self._run(command, _number)
 
-    async def _other_type(self, timeout_ms: float | None) -> WrongType:
+    async def _wrong_type_error(self, timeout_ms: float | None) -> WrongType:
         """Return the error for a key of another type, which names that type if it can be read."""
         try:
             found = await self._calls.execute(self._command("TYPE", expects=bytes), self._bucket, timeout_ms)

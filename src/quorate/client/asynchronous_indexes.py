@@ -143,7 +143,9 @@ async def ask_indexes(calls: Calls, action: str, bucket: bytes, *arguments: str)
     """Run KV.INDEX, and return the status of each of the bucket's indexes."""
     if not all(isinstance(argument, str) for argument in arguments):
         raise CallerError("an index's name, field and type must be strings")
-    return list((await _state(calls, "KV.INDEX", action, bucket, *map(_text, arguments))).get("indexes", ()))
+    return list(
+        (await _run_admin_command(calls, "KV.INDEX", action, bucket, *map(_text, arguments))).get("indexes", ())
+    )
 
 
 class Change(NamedTuple):
@@ -232,12 +234,12 @@ def unrepeated(rows: list[Any], repeats: Repeats) -> list[Any]:
 
 async def set_feed(calls: Calls, bucket: bytes, on: bool) -> None:
     """Turn a feed on or off, and wait while it lists the bucket's keys."""
-    state = await _state(calls, "KV.FEED", "ON" if on else "OFF", bucket)
+    state = await _run_admin_command(calls, "KV.FEED", "ON" if on else "OFF", bucket)
     while state.get("feed") == "building":
         await calls.sleep(POLL_MS / 1000)
-        state = await _state(calls, "KV.INDEX", "LIST", bucket)
+        state = await _run_admin_command(calls, "KV.INDEX", "LIST", bucket)
 
 
-async def _state(calls: Calls, verb: str, action: str, *arguments: bytes) -> dict[str, Any]:
+async def _run_admin_command(calls: Calls, verb: str, action: str, *arguments: bytes) -> dict[str, Any]:
     """Run KV.INDEX or KV.FEED, whose every `action` is safe to repeat."""
     return await document(calls, read_command(verb, action.encode(), *arguments))

@@ -106,11 +106,11 @@ class Lock:
 
     async def extend(self) -> None:
         """Hold the lock for `ttl` seconds from now. Raises `LockNotHeld` if it has expired and was taken since."""
-        await self._if_own(lambda context: self._write(if_context=context))
+        await self._change_if_held(lambda context: self._write(if_context=context))
 
     async def release(self) -> None:
         """Let others take the lock. Raises `LockNotHeld` if it has expired and was taken since: theirs stays."""
-        await self._if_own(lambda context: self._bucket.delete(self._name, if_context=context))
+        await self._change_if_held(lambda context: self._bucket.delete(self._name, if_context=context))
         self._token = 0
 
     async def __aenter__(self) -> Lock:
@@ -134,7 +134,7 @@ class Lock:
         self._context = await self._bucket.put(self._name, self._holder, ttl=self._ttl_s, **condition)
         self._ends_s = began_s + self._ttl_s
 
-    async def _if_own(self, change: Callable[[str], Awaitable[object]]) -> None:
+    async def _change_if_held(self, change: Callable[[str], Awaitable[object]]) -> None:
         """Change the lock unless another client has taken it."""
         if not self._token:
             raise CallerError("the lock is not held: acquire it first")

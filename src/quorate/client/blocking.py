@@ -54,7 +54,7 @@ def blocking(method: Wrapped[Inner, P, Coroutine[Any, Any, T]]) -> Method[Inner,
     def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return finish(method(self._inner, *arguments, **options))
 
-    _detach(call, method.__module__)
+    _hide_wrapped(call, method.__module__)
     return call
 
 
@@ -65,7 +65,7 @@ def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, I
     def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
         return _iterate(method(self._inner, *arguments, **options))
 
-    _detach(call, method.__module__)
+    _hide_wrapped(call, method.__module__)
     return call
 
 
@@ -75,7 +75,7 @@ def _evaluate_annotation(module: str, annotation: str) -> Any:
     return eval(annotation, vars(sys.modules[module])) or NoneType
 
 
-def _detach(call: Any, module: str) -> None:
+def _hide_wrapped(call: Any, module: str) -> None:
     """Make `call` look synchronous to tools that follow `__wrapped__`. `Mock(spec=…)` would return coroutines."""
     signature = inspect.signature(call)
     hints = {name: _evaluate_annotation(module, text) for name, text in call.__wrapped__.__annotations__.items()}

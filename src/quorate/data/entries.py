@@ -194,7 +194,9 @@ def text_of(value: ElementValue) -> bytes | None:
     return value
 
 
-async def if_key(session: Session, key: Key, exists: bool | None, change: Callable[[Session], Operation[bool]]) -> bool:
+async def run_if_existence_matches(
+    session: Session, key: Key, exists: bool | None, change: Callable[[Session], Operation[bool]]
+) -> bool:
     """Run `change` only if the key's existence matches `exists`, or always if that is None. Returns False if nothing
     was written.
 
@@ -217,7 +219,8 @@ async def set_member(
     seen: bytes | None = None,
     exists: bool | None = None,
 ) -> bool:
-    """Set a member of a hash, set or sorted set. A score is given as text, and `exists` is as for `if_key`.
+    """Set a member of a hash, set or sorted set. A score is given as text, and `exists` is as for
+    `run_if_existence_matches`.
 
     Returns False if the key is not as expected, or the member no longer has the value that the client has `seen`.
     """

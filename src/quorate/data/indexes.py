@@ -169,7 +169,7 @@ class Walk:
         self._unread_entries = EntriesPage([], span)
         """The entries of the latest listing whose keys have not been read yet."""
         self._found: set[bytes] = set()
-        self._ahead: list[Hit] = []
+        self._early_hits: list[Hit] = []
         """The hits that were found early, and whose positions are still in `rest`."""
         self._largest_bytes = self._misses = 0
         self.rest: IndexRange | None = span
@@ -178,7 +178,7 @@ class Walk:
     @property
     def ahead_bytes(self) -> int:
         """The memory of the values that were read, and belong to later steps."""
-        return sum([size_of(hit.result) for hit in self._ahead])
+        return sum([size_of(hit.result) for hit in self._early_hits])
 
     async def step(self, count: int) -> list[Hit]:
         """Cover more of the span, and return about `count` new hits or fewer, sorted.
@@ -193,7 +193,7 @@ class Walk:
         together = min(together, LISTED_READS_MAX, max(count, self._misses))
         batch, unread = self._unread_entries.entries[:together], self._unread_entries.entries[together:]
         keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
-        hits = self._ahead + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
+        hits = self._early_hits + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
         if self._epoch != self._node.bucket_epoch(self._request.bucket):
             raise Failed(
                 Failure(
@@ -202,7 +202,7 @@ class Walk:
             )
         self._unread_entries = EntriesPage(unread, self._unread_entries.rest)
         self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._unread_entries.rest
-        self._ahead = [hit for hit in hits if rest is not None and rest.contains(hit.place)]
+        self._early_hits = [hit for hit in hits if rest is not None and rest.contains(hit.place)]
         covered = [hit for hit in hits if rest is None or not rest.contains(hit.place)]
         self._misses += max(0, len(batch) - len(covered))
         return sorted(covered, key=lambda hit: hit.place, reverse=span.reverse)

@@ -24,14 +24,14 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 class KeyPattern:
     """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`."""
 
-    __slots__ = ("_hidden", "_literal", "_skipped", "_test", "bucket", "is_everything", "prefix")
+    __slots__ = ("_hidden", "_literal", "_prefix_length", "_test", "bucket", "is_everything", "prefix")
 
     def __init__(self, pattern: bytes, database: int | None = 0) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
             raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(pattern)}")
         self._literal = literal = literal_prefix(pattern)
         self._test = None if pattern == literal + b"*" else compile_glob(pattern)
-        self._skipped = len(databases.PREFIXES[database or 0])
+        self._prefix_length = len(databases.PREFIXES[database or 0])
         """The length of the database's prefix, which the pattern does not describe."""
         others = databases.PREFIXES[1:] if database == 0 else ()
         self._hidden = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
@@ -78,7 +78,7 @@ class KeyPattern:
                 names = [name for name in names if account.reads(split_name(name)[0])]
         else:
             names = [canonical_name(bucket, key) for key in page.keys] if account.reads(bucket) else []
-        test, literal, skipped = self._test, self._literal, self._skipped
+        test, literal, skipped = self._test, self._literal, self._prefix_length
         if test is not None:
             return [name for name in names if matches(test, name[skipped:])]
         return [name for name in names if name.startswith(literal, skipped)] if literal else names

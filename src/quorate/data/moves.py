@@ -134,11 +134,11 @@ def begin(session: Session, source: Key, target: Key) -> None:
 
 async def remove(session: Session, source: Key, read: GetResult | Elements) -> None:
     """Remove the value or members that were `read` from the source. Anything written since then stays."""
-    await _secure_copy(session)
+    await _wait_for_other_regions(session)
     await _remove(session, source, read)
 
 
-async def _secure_copy(session: Session, patience_ms: int = 0) -> None:
+async def _wait_for_other_regions(session: Session, patience_ms: int = 0) -> None:
     """Wait until other regions have stored the target. Otherwise the removal could reach a region first, and an outage
     would lose the value.
 
@@ -162,7 +162,9 @@ async def _remove(session: Session, source: Key, read: GetResult | Elements) -> 
         read = read.collection.elements
     by_version = not session.is_register(source)
     try:
-        result = await session.put(PutRequest(*source, changes=_by_version(read) if by_version else _by_value(read)))
+        result = await session.put(
+            PutRequest(*source, changes=_removals_by_version(read) if by_version else _removals_by_value(read))
+        )
     except Failed as error:
         if error.failure.kind != "wrong type":  # A wrong type means that another client has replaced the source.
             raise
@@ -183,7 +185,7 @@ async def remove_large(
 
     A single write removes it if the key is unchanged since it was `read`. Otherwise each write removes `step` members.
     """
-    await _secure_copy(session, REQUEST_TIMEOUT_MAX_MS)
+    await _wait_for_other_regions(session, REQUEST_TIMEOUT_MAX_MS)
     try:
         await session.put(PutRequest(*source, changes=Adoption(seen=read.context.clock).changes()))
     except Failed as error:
@@ -196,14 +198,14 @@ async def remove_large(
             begin += step
 
 
-def _by_version(read: GetResult | Elements) -> tuple[Change, ...]:
+def _removals_by_version(read: GetResult | Elements) -> tuple[Change, ...]:
     if isinstance(read, GetResult):
         return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context, read.siblings)),)
     by_name = groupby(read, attrgetter("name"))
     return tuple([Change(REMOVE_SEEN, name, seen.of_elements(elements)) for name, elements in by_name])
 
 
-def _by_value(read: GetResult | Elements) -> tuple[Change, ...]:
+def _removals_by_value(read: GetResult | Elements) -> tuple[Change, ...]:
     """Build removals that match by value, because a `conflicts=none` key cannot record which versions were removed."""
     if isinstance(read, GetResult):
         return (Change(WITHDRAW, COUNTER, read.siblings[-1].value),)

@@ -64,7 +64,7 @@ async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: En
     return siblings_of(found)
 
 
-class _OneKey:
+class _SingleKeyStore:
     """A minimal `KeyStore` that serves one collection from a snapshot."""
 
     def __init__(self, snapshot: Snapshot, entry: Entry) -> None:
@@ -83,5 +83,5 @@ class _OneKey:
 
 def _snapshot_session(session: Session, snapshot: Snapshot, entry: Entry) -> Session:
     session = session.fork()
-    session.store = cast(KeyStore, _OneKey(snapshot, entry))
+    session.store = cast(KeyStore, _SingleKeyStore(snapshot, entry))
     return session

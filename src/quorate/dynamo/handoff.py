@@ -96,12 +96,12 @@ class Handoff:
             self._detour_ms.pop(replica, None)
         if replica in self._deliveries or replica not in self._storage.hints.by_replica or self._read_only_mode.broken:
             return
-        if not redirected or self._detour_due(replica):
+        if not redirected or self._is_redirect_due(replica):
             after, now_ms = self._failed_at.pop(replica, b""), self._ports.clock.monotonic_ms()
             delivery = self._deliveries[replica] = Delivery(replica, redirected, after, now_ms)
             self._continue_delivery(delivery)
 
-    def _detour_due(self, replica: int) -> bool:
+    def _is_redirect_due(self, replica: int) -> bool:
         """True if it is time to redirect the hints of an unreachable replica."""
         now_ms = self._ports.clock.monotonic_ms()
         if now_ms < self._detour_ms.setdefault(replica, now_ms + self._ports.options.hint_home_awaited_ms):
@@ -158,9 +158,9 @@ class Handoff:
         self._continue_delivery(delivery)
         for stored_key, stored in page:
             delivery.after = stored_key
-            self._hand_over(delivery, stored_key, stored)
+            self._send_hint(delivery, stored_key, stored)
 
-    def _hand_over(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
+    def _send_hint(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
         """Send a hint. A damaged hint is dropped instead, because it would make the replica close the connection."""
         try:
             hint = unpack_hint(stored_key, stored)

@@ -53,7 +53,7 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
     bucket has `conflicts=none`."""
     if not copies:
         return True
-    held = latest(copies, _strings_synced) if serialised else reduce(_strings_synced, copies)
+    held = latest(copies, _merge_without_elements) if serialised else reduce(_merge_without_elements, copies)
     if pending_of(held) is not None or _have_dropped_each_other(record, held):
         return False
     if record.clock == held.clock:
@@ -91,7 +91,7 @@ def outlives(copy: Record, record: Record, now_ms: int) -> bool:
     return began < key_epoch_of(record, now_ms).since
 
 
-def _strings_synced(left: Record, right: Record) -> Record:
+def _merge_without_elements(left: Record, right: Record) -> Record:
     """Merge only the clocks and siblings of two records. Collection elements are left out, because merging them could
     require reading pages from disk."""
     return sync(Record(left.clock, left.siblings), Record(right.clock, right.siblings))

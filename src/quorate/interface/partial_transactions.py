@@ -44,7 +44,7 @@ class Survey(NamedTuple):
     would get incomplete copies."""
 
 
-class Exposure(NamedTuple):
+class AffectedBuckets(NamedTuple):
     """The buckets that are affected because members have lost their disks."""
 
     buckets: list[bytes]
@@ -71,7 +71,7 @@ class LostDisks(NamedTuple):
     silent: Sequence[int] = ()
     """The members that did not answer, so their traces are missing from `notes`."""
 
-    def exposure(self, metadata: ClusterMetadata) -> Exposure:
+    def exposure(self, metadata: ClusterMetadata) -> AffectedBuckets:
         """Find the buckets that may hold half a transaction. A bucket that was replaced after a loss is unaffected."""
         metadata = replace(metadata, buckets=metadata.read_table())
         traces_by_name = _traces_by_name(metadata, [UNKNOWN_TRACES] if self.silent else self.notes)
@@ -91,7 +91,7 @@ class LostDisks(NamedTuple):
                 elif entry.previous is not None and entry.previous <= until:
                     replaced.add(name)
         spreads = any(traces_by_name.get(name, ANY) & ACROSS_BUCKETS for name in found)
-        return Exposure(sorted(found), spreads, sorted(replaced - found))
+        return AffectedBuckets(sorted(found), spreads, sorted(replaced - found))
 
     def notice(self, metadata: ClusterMetadata) -> str:
         """Return a message that names the affected buckets and the remedies; empty if no bucket is affected."""

@@ -213,7 +213,7 @@ class CurrentRing(LocalRing):
             saved = LedgerState(founding, memory, wiped=not newborn and not new_cluster)
             self._write(saved)
         elif is_suspected:
-            saved = _suspected(saved, witness)
+            saved = _with_suspect_votes(saved, witness)
             self._write(saved)
         return saved, is_suspected
 
@@ -357,7 +357,7 @@ class CurrentRing(LocalRing):
                     log.warning("a request that waited for a newer ring is invalid: %s", error)
 
 
-def _suspected(saved: LedgerState, witness: Witness) -> LedgerState:
+def _with_suspect_votes(saved: LedgerState, witness: Witness) -> LedgerState:
     """Return the ledger `saved` with its votes marked as lost or as unverified.
 
     They are lost if `witness` shows that the store was restored from a backup, and unverified if it cannot tell.

@@ -16,7 +16,7 @@ COMPRESSED: Final = 0x78
 """The first byte of a compressed body. In msgpack it would be the integer 120, which is not a list."""
 _LEVEL: Final = 1
 _BYTES_MIN: Final = 256
-_WORTH: Final = 0.9
+_SIZE_FRACTION_MAX: Final = 0.9
 """A body is sent uncompressed unless it shrinks to this fraction of its size."""
 _FRAMES_SKIPPED: Final = 31
 """After a body that compresses badly, skip compression for this many bodies, to save processor time."""
@@ -38,7 +38,7 @@ class Compressor:
             self._frames_skipped -= 1
             return body
         small = zlib.compress(body, _LEVEL)
-        if len(small) <= _WORTH * len(body):
+        if len(small) <= _SIZE_FRACTION_MAX * len(body):
             return small
         self._frames_skipped = _FRAMES_SKIPPED
         return body

@@ -14,7 +14,7 @@ from quorate.base.steps import run as run  # noqa: PLC0414
 T = TypeVar("T")
 
 
-def survive(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
+def wait_ignoring_errors(ports: Ports, coroutine: Coroutine[Any, Any, object]) -> Wait[None]:
     """Wait until `coroutine` ends, even with an exception.
 
     The exception is still raised to the event loop.

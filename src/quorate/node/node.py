@@ -417,7 +417,7 @@ class Node:
         self.strays = Strays(self.coordinator)
         self.sweep = Sweep(self.coordinator, self.collector, self.strays)
         self.scrub = Scrub(self.coordinator, self.sweep, self.strays)
-        ring_service.departure.left = lambda: len(self.strays.kept_no_more())
+        ring_service.departure.left = lambda: len(self.strays.stray_partitions())
         self.register_votes = RegisterVotes(self.coordinator, ring_service.decisions)
         introductions.on_state.append(self.register_votes.on_peer_state)
         self.greet, self.on_greeting = self.incarnations.greet, self.incarnations.on_greeting

@@ -19,7 +19,7 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.interface.reports.compaction import Room
+from quorate.interface.reports.compaction import DiskRoom
 from quorate.metadata.view import NodeView
 from quorate.metadata.workers import split_worker_name
 
@@ -35,7 +35,7 @@ DELETES_SHARE: Final = 0.01
 log = logging.getLogger("quorate.storage")
 
 
-def keep_reserve(read_only_mode: ReadOnlyMode, room: Room, free_fraction_min: float) -> float:
+def keep_reserve(read_only_mode: ReadOnlyMode, room: DiskRoom, free_fraction_min: float) -> float:
     """Enter or leave read-only mode. Returns the share of the disk that can still fill before new data is refused."""
     slack_bytes = min(SLACK_BYTES, room.disk_bytes // 16)
     reserve_bytes = room.needed_bytes + slack_bytes
@@ -70,7 +70,7 @@ class DiskWatch:
         self._on_failed = on_failed
         ports.tasks.add("disk-space", self.check, RESERVE_CHECK_INTERVAL_MS)
         self.writable_fraction: float | None = None
-        self.measure_room: Callable[[], Room] | None = None
+        self.measure_room: Callable[[], DiskRoom] | None = None
         """Returns the free space and the reserve; None if the engine needs no reserve. Set it before starting."""
 
     def check(self) -> float:

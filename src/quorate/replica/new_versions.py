@@ -19,7 +19,7 @@ from quorate.base.keyspace import key_hash
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
 from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import member_of, remembers, reusable_actor, vouches
+from quorate.dynamo.versions.actor import may_reuse_marker, member_of, remembers, reusable_actor
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
@@ -272,7 +272,7 @@ class NodeVersions(NewVersions):
         self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
     ) -> Coordinated:
         """The fast path of `_add`, with the same result: a put without a context replaces a single value."""
-        clock, is_own = old.clock.copy(), vouches(marker, self._epochs.floor, self._member)
+        clock, is_own = old.clock.copy(), may_reuse_marker(marker, self._epochs.floor, self._member)
         actor, known, operation = marker, clock.get(marker, 0), request.operation
         if not is_own or known > COUNTER_MAX:
             actor, marker = self._actor_of_put(old, marker if is_own else 0, None)
@@ -354,7 +354,7 @@ class NodeVersions(NewVersions):
         record, marker, previous_digest = found
         value, operation, repeated = b"" if kind == TOMBSTONE else request.value, request.operation, request.repeated
         context = here = context_of(record)
-        vouched = record is not None and vouches(marker, self._epochs.floor, self._member)
+        vouched = record is not None and may_reuse_marker(marker, self._epochs.floor, self._member)
         since = 0 if seen is None else seen.since
         if seen is not None:
             seen = seen if record is None else with_all_attempts(record, seen)
@@ -460,7 +460,7 @@ class NodeVersions(NewVersions):
         unused, and otherwise gets a new actor. `known` is the record's clock.
         """
         actor, counter = event.actor, event.counter + 1
-        vouched = vouches(marker, self._epochs.floor, self._member)
+        vouched = may_reuse_marker(marker, self._epochs.floor, self._member)
         own = member_of(actor) == self._member
         used = end_of_block(event.counter) < counter or known.get(actor, 0) >= counter
         if not (vouched and own) or marker > actor or used:
@@ -517,8 +517,8 @@ class NodeVersions(NewVersions):
     def actor_of(self, record: Record | None, marker: int, minted: Actor = 0) -> tuple[Actor, int]:
         """The actor for a write of elements, and the record's new marker. `minted` is a new actor that an earlier
         attempt at this write created, or 0. It is reused if possible."""
-        if record is None or not vouches(marker, self._epochs.floor, self._member):
-            marker = minted if vouches(minted, self._epochs.floor, self._member) else self._epochs.mint()
+        if record is None or not may_reuse_marker(marker, self._epochs.floor, self._member):
+            marker = minted if may_reuse_marker(minted, self._epochs.floor, self._member) else self._epochs.mint()
         elif record.clock.get(marker, 0) > COUNTER_MAX:
             return self._epochs.mint(), marker
         return marker, marker

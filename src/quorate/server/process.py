@@ -69,7 +69,7 @@ from quorate.server.cluster.identity import establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
 from quorate.server.cluster.upgrading import upgrade_directory
-from quorate.server.cluster.waiting_health import health_answered
+from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import (
     DataDirectory,
@@ -197,13 +197,15 @@ class NodeProcess:
         rebuild.
         """
         assert self.healing is not None, "only a store on a disk can be damaged"
-        async with health_answered(self._standing.listen["http"], self._tls, lambda: "rebuilding its damaged store"):
+        async with serve_health_checks(
+            self._standing.listen["http"], self._tls, lambda: "rebuilding its damaged store"
+        ):
             await asyncio.to_thread(self.healing.rebuild, damage)
 
     async def _run(self, clients: socket.socket, web: socket.socket) -> int:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
-        watch_stop(loop, self._stopping, self.attached, self._on_line, self._reloading.reload)
+        watch_stop(loop, self._stopping, self.attached, self._on_supervisor_line, self._reloading.reload)
         self._files = allow_open_files(FILES_WANTED)
         if self._files < FILES_WANTED:
             text = "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`"
@@ -340,7 +342,7 @@ class NodeProcess:
 
         self._reloading.apply.append(apply)
         if self._tls is not None:
-            self._tls.obey(self._reloading, resp, http)
+            self._tls.follow_settings(self._reloading, resp, http)
             self._tls.follow_files(node.ports.tasks)
         resp.settings, resp.change_settings = self._reloading.settings, self._reloading.set
 
@@ -350,7 +352,7 @@ class NodeProcess:
         self._reloading.member = lambda: next((one for one in node.ring().members if one.number == number), None)
         self._reloading.check_labels()
 
-    def _on_line(self, line: bytes) -> None:
+    def _on_supervisor_line(self, line: bytes) -> None:
         if self._supervision is not None:
             self._supervision.on_line(line)
 

@@ -28,7 +28,7 @@ def encode(latencies_us: Mapping[int, int]) -> str:
     """Encode the number of operations for each latency. The text is empty if there were none."""
     counts = Counter[int]()
     for latency_us, count in latencies_us.items():
-        counts[_bucket_of(min(LATENCY_US_MAX, max(1, latency_us)))] += count
+        counts[_bucket_index(min(LATENCY_US_MAX, max(1, latency_us)))] += count
     if not counts:
         return ""
     payload, position = bytearray(), 0
@@ -56,7 +56,7 @@ def decode(text: str) -> Counter[int]:
     bucket = 0
     for number in _numbers(data[_HEADER.size :]):
         if number > 0:
-            if bucket > _bucket_of(LATENCY_US_MAX):
+            if bucket > _bucket_index(LATENCY_US_MAX):
                 raise ValueError("the histogram has a latency above its limit")
             shift = max(0, (bucket >> _HALF_BITS) - 1)
             counts[((bucket - (shift << _HALF_BITS) + 1) << shift) - 1] = number
@@ -64,7 +64,7 @@ def decode(text: str) -> Counter[int]:
     return counts
 
 
-def _bucket_of(latency_us: int) -> int:
+def _bucket_index(latency_us: int) -> int:
     shift = max(0, latency_us.bit_length() - _HALF_BITS - 1)
     return (shift << _HALF_BITS) + (latency_us >> shift)
 

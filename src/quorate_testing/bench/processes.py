@@ -69,7 +69,7 @@ def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], 
     if processes == 1:
         uvloop.run(_run_phases(cluster, load, checked, phases, lambda result: None if result is None else show(result)))
         return
-    members = [_Member(cluster, load.share(number, processes), checked) for number in range(processes)]
+    members = [_LoadProcess(cluster, load.share(number, processes), checked) for number in range(processes)]
 
     def stop(*_: object) -> None:
         for member in members:
@@ -95,7 +95,7 @@ def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], 
             signal.signal(number, handler)
 
 
-class _Member:
+class _LoadProcess:
     """One of the processes that generate the load."""
 
     def __init__(self, cluster: Cluster, load: Load, checked: bool) -> None:

@@ -182,7 +182,7 @@ class LuaBoundary:
         function, commands = self._sandbox.compile(body), _Commands()
         self._compiled_scripts.append(function)
         if self._rng.chance(0.2):
-            return steps.immediately(self._sandbox.run_in_steps(function, invocation, commands))
+            return steps.run_synchronously(self._sandbox.run_in_steps(function, invocation, commands))
         return self._sandbox.run(function, invocation, commands.reply_to)
 
     def _size(self, bits: int) -> int:

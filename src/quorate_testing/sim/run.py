@@ -226,7 +226,7 @@ class Simulation:
             violations=self.all_violations()[:VIOLATIONS_MAX],
             reached=self._reached_counts(),
             nodes=self.choices.nodes,
-            occurred=list(self.faults.scene.happened),
+            occurred=list(self.faults.scene.injected_names),
         )
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -328,7 +328,7 @@ class Simulation:
         cluster = self.cluster
 
         def behind() -> list[int]:
-            nodes = [(number, cluster.machines[number].node) for number in cluster.awaited()]
+            nodes = [(number, cluster.machines[number].node) for number in cluster.awaited_members()]
             return [n for n, node in nodes if node is None or node.view.version != cluster.ring.version]
 
         def remaining() -> list[int]:
@@ -349,7 +349,7 @@ class Simulation:
     def _transfers(self) -> object:
         """Return a member's report of the transfers that the current plan is waiting for."""
         found: list[object] = []
-        for number in self.cluster.awaited():
+        for number in self.cluster.awaited_members():
             machine = self.cluster.machines.get(number)
             if machine is not None and machine.ready and machine.node is not None:
                 machine.node.transfers(found.append)
@@ -427,12 +427,12 @@ class Simulation:
         """True if every replica of every `conflicts=none` key votes."""
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.workload.registers.names]
-        nodes = [cluster.machines[number].node for number in cluster.awaited()]
+        nodes = [cluster.machines[number].node for number in cluster.awaited_members()]
         return all(node is not None and not any(map(node.storage.registers.abstains, keys)) for node in nodes)
 
     def _read_registers(self) -> None:
         """Read every `conflicts=none` key once more, to check that acknowledged writes survived."""
-        registers, loop, numbers = self.workload.registers, self.loop, self.cluster.awaited()
+        registers, loop, numbers = self.workload.registers, self.loop, self.cluster.awaited_members()
         for index, name in enumerate(registers.names):
             node = self.cluster.machines[numbers[index % len(numbers)]].node
             assert node is not None
@@ -462,7 +462,7 @@ class Simulation:
     def _read_all_keys(self, turn: int) -> list[str]:
         """Get every key with r=n, and wait for the read repairs. Returns the failures."""
         failures: list[str] = []
-        numbers = self.cluster.awaited()
+        numbers = self.cluster.awaited_members()
         answered: list[GetResult | Failure] = []
         names = self.judge.names()
         for index, (bucket, key) in enumerate(names):

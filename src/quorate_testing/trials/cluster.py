@@ -56,7 +56,7 @@ class RealNode:
         self._log = log
         self._process: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
-        self._news = asyncio.Condition()
+        self._state_changed = asyncio.Condition()
         self.ready = False
         self.paused = False
         self.connected: frozenset[str] = frozenset()
@@ -166,8 +166,8 @@ class RealNode:
         self.ready = False
         self.connected = frozenset()
         await process.wait()
-        async with self._news:
-            self._news.notify_all()
+        async with self._state_changed:
+            self._state_changed.notify_all()
 
     async def _on_event(self, event: dict[str, Any]) -> None:
         if event["event"] == "ready":
@@ -176,13 +176,13 @@ class RealNode:
             self.connected = frozenset(event["connected"])
         elif event["event"] == "clock":
             self.clock_offset_ms = event["offset_ms"]
-        async with self._news:
-            self._news.notify_all()
+        async with self._state_changed:
+            self._state_changed.notify_all()
 
     async def _wait(self, condition: Callable[[], bool], what: str) -> None:
         try:
-            async with asyncio.timeout(WAIT_S), self._news:
-                await self._news.wait_for(lambda: condition() or not self.running)
+            async with asyncio.timeout(WAIT_S), self._state_changed:
+                await self._state_changed.wait_for(lambda: condition() or not self.running)
         except TimeoutError:
             raise TrialError(f"{self.name} did not reach the expected state within {WAIT_S:g} s: {what}") from None
         if not condition():

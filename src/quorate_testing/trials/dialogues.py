@@ -23,7 +23,7 @@ CONNECT_TIMEOUT_S: Final = 0.5
 REPLY_TIMEOUT_S: Final = 15.0
 
 
-async def converse(address: str, password: str, dialogue: Dialogue[T], suffix: str = "") -> T:
+async def run_dialogue(address: str, password: str, dialogue: Dialogue[T], suffix: str = "") -> T:
     """Run `dialogue` on a new connection. Raises `Unavailable`, before it has begun, if the node does not answer.
 
     `suffix` is added to the names of buckets.

@@ -126,28 +126,30 @@ class Namespaces:
         if self._switch is not None:
             self._switch.delay(source, delay_ms)
         else:
-            await self._inside(source, "tc", "qdisc", "add", "dev", "eth0", "root", "netem", "delay", f"{delay_ms}ms")
+            await self._run_in_namespace(
+                source, "tc", "qdisc", "add", "dev", "eth0", "root", "netem", "delay", f"{delay_ms}ms"
+            )
         self._delayed_nodes.append(source)
 
     async def heal(self) -> int:
         """End all network faults. Returns the number of packets that they dropped."""
         dropped = 0
         for number in self._numbers:
-            rules = await self._inside(number, "nft", "list", "chain", "inet", "quorate", "faults")
+            rules = await self._run_in_namespace(number, "nft", "list", "chain", "inet", "quorate", "faults")
             dropped += sum(int(packets) for packets in _PACKET_COUNT.findall(rules))
-            await self._inside(number, "nft", "flush", "chain", "inet", "quorate", "faults")
+            await self._run_in_namespace(number, "nft", "flush", "chain", "inet", "quorate", "faults")
         for number in dict.fromkeys(self._delayed_nodes):
             if self._switch is not None:
                 self._switch.delay(number, 0)
             else:
-                await self._inside(number, "tc", "qdisc", "del", "dev", "eth0", "root")
+                await self._run_in_namespace(number, "tc", "qdisc", "del", "dev", "eth0", "root")
         self._delayed_nodes.clear()
         return dropped
 
     async def _rule(self, number: int, rule: str) -> None:
-        await self._inside(number, "nft", f"add rule inet quorate faults {rule}")
+        await self._run_in_namespace(number, "nft", f"add rule inet quorate faults {rule}")
 
-    async def _inside(self, number: int, *arguments: str) -> str:
+    async def _run_in_namespace(self, number: int, *arguments: str) -> str:
         return await asyncio.to_thread(command, *self.launcher(number), *arguments)
 
     def _host(self, number: int) -> str:

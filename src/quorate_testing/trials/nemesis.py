@@ -194,7 +194,7 @@ async def network(scene: FaultTarget) -> None:
         lambda: _partition(scene, net),
         lambda: _isolate(scene, net),
         lambda: _cut(scene, net),
-        lambda: _lose(scene, net),
+        lambda: _drop_packets(scene, net),
     ]
     if net.delays:
         kinds.append(lambda: _delay(scene, net))
@@ -238,7 +238,7 @@ async def _cut(scene: FaultTarget, net: Namespaces) -> None:
     scene.count("one-way cut")
 
 
-async def _lose(scene: FaultTarget, net: Namespaces) -> None:
+async def _drop_packets(scene: FaultTarget, net: Namespaces) -> None:
     everywhere = scene.rng.chance(0.5)
     share = 1 + scene.rng.below(8) if everywhere else 10 + scene.rng.below(40)
     for victim in list(scene.cluster.nodes) if everywhere else scene.rng.sample(list(scene.cluster.nodes), 1):

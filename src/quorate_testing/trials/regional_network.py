@@ -168,7 +168,7 @@ class RegionalNetwork(Namespaces):
             (self.regions.index(one), self.regions.index(other)): delay_ms
             for (one, other), delay_ms in self.delays_ms.items()
         }
-        self._line = fork.Process(target=_carry, args=(ours, theirs, wires, delays), daemon=True)
+        self._line = fork.Process(target=_forward_frames, args=(ours, theirs, wires, delays), daemon=True)
         self._line.start()
         theirs.close()
         self._ours = ours  # The switch process runs while this end of the pipe is open.
@@ -176,7 +176,9 @@ class RegionalNetwork(Namespaces):
             raise Skipped(problem)
 
 
-def _carry(other_end: Connection, pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float]) -> None:
+def _forward_frames(
+    other_end: Connection, pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float]
+) -> None:
     """Carry frames between regions until the first process has ended."""
     other_end.close()
     signal.signal(signal.SIGINT, signal.SIG_IGN)

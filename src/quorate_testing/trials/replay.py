@@ -80,11 +80,11 @@ class Replay:
         streams = [self._changes_of(number, engines[number]) for number in self._names]
         for time_ns, number, _, change in heapq.merge(*streams, key=lambda entry: entry[:3]):
             while turn < len(acks) and acks[turn][0] * 1000 < time_ns:
-                self._acknowledged(writes[acks[turn][1]], acks[turn][2])
+                self._check_acknowledgement(writes[acks[turn][1]], acks[turn][2])
                 turn += 1
             self._apply(number, change, watch[number])
         for _, index, ack in acks[turn:]:
-            self._acknowledged(writes[index], ack)
+            self._check_acknowledgement(writes[index], ack)
         self.violations += self.observer.violations
 
     def _changes_of(self, number: int, engine: Engine) -> Iterator[tuple[int, int, int, Change]]:
@@ -144,7 +144,7 @@ class Replay:
             if learned:
                 self.observer.second_round(key, dot, learned)
 
-    def _acknowledged(self, write: WriteEntry, ack: Ack) -> None:
+    def _check_acknowledgement(self, write: WriteEntry, ack: Ack) -> None:
         dots = self.observer.acked_dots(write, ack.clock)
         holders = [self._holders(write.storage_key, dot, write.strict) for dot in dots]
         counts = [len({self._hosts[number] for number in numbers}) for numbers in holders]
@@ -158,11 +158,11 @@ class Replay:
         return [
             number
             for number in self._names
-            if (number in replicas and covers(self._knows(number, key), dot))
+            if (number in replicas and covers(self._clock_on_disk(number, key), dot))
             or (not strict and any(covers(clock, dot) for clock in self._hinted_clocks(number, key)))
         ]
 
-    def _knows(self, number: int, key: bytes) -> VersionVector:
+    def _clock_on_disk(self, number: int, key: bytes) -> VersionVector:
         stored = self.contents[number][Space.DATA].get(key)
         if stored is None:
             return {}
@@ -187,7 +187,7 @@ class Replay:
         return known
 
     def _hint_removed(self, member: int, home: int, key: bytes, clock: VersionVector) -> None:
-        if not descends(self._knows(home, key), clock):
-            known = self._knows(home, key)
+        if not descends(self._clock_on_disk(home, key), clock):
+            known = self._clock_on_disk(home, key)
             message = f"n{member} removed its hint of {key!r} for n{home}, which knows {known} and not all of {clock}"
             self.violations.append(Violation("hint", message))

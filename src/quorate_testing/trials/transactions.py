@@ -26,7 +26,7 @@ from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table
 from quorate_testing.sim.transactions.scenarios import all_scenarios
 from quorate_testing.trials.admin_client import ask
 from quorate_testing.trials.cluster import NODES, WAIT_S, RealCluster, RealNode, TrialError
-from quorate_testing.trials.dialogues import converse
+from quorate_testing.trials.dialogues import run_dialogue
 from quorate_testing.trials.healing import wait_filled
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.workload import now_us
@@ -68,7 +68,7 @@ class TransactionTrial:
         """Run the trial. Raises `TrialError` if it cannot reach a verdict."""
         try:
             await self._open()
-            await self._under_faults(network, cycles, say)
+            await self._run_under_faults(network, cycles, say)
             say("reading all keys")
             await self._audit(self.table)
             say("restoring the backups")
@@ -83,10 +83,10 @@ class TransactionTrial:
             await ask(cluster.addresses()[0], cluster.password, "KV.BUCKET", bucket, "conflicts=none", *more)
         await ask(cluster.addresses()[0], cluster.password, "CONFIG", "SET", "as_redis", "yes")
         for scenario in self._scenarios:
-            if not await converse(cluster.addresses()[0], cluster.password, scenario.set_up()):
+            if not await run_dialogue(cluster.addresses()[0], cluster.password, scenario.set_up()):
                 raise TrialError(f"a healthy cluster failed to write {scenario.keys}")
 
-    async def _under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
+    async def _run_under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
         clients = [asyncio.create_task(self._client(rng)) for rng in self._clients]
         backups: list[asyncio.Task[None]] = []
         changes: list[asyncio.Task[None]] = []
@@ -121,7 +121,7 @@ class TransactionTrial:
         while self._issuing:
             await asyncio.sleep(rng.exponential(THINK_MEAN_S))
             with suppress(Unavailable):
-                await converse(
+                await run_dialogue(
                     rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).take_turn(rng)
                 )
 
@@ -237,7 +237,7 @@ class TransactionTrial:
     async def _ask_any(self, dialogue: Dialogue[bool], suffix: str) -> bool:
         cluster = self._cluster
         with suppress(Unavailable):
-            return await converse(self._rng.choice(cluster.addresses()), cluster.password, dialogue, suffix)
+            return await run_dialogue(self._rng.choice(cluster.addresses()), cluster.password, dialogue, suffix)
         return False
 
     async def _quorate(self, *arguments: str) -> tuple[int, str, str]:

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from quorate.adapters.storage import directory_check as presence_module
-from quorate.adapters.storage.directory_check import Presence
+from quorate.adapters.storage.directory_check import DirectoryCheck
 from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.ports import Space, WriteOperation
@@ -229,7 +229,7 @@ WAYS: dict[str, tuple[Callable[[Path], object], str]] = {
 @pytest.mark.parametrize("way", list(WAYS))
 def test_a_vanished_directory_is_noticed(tmp_path: Path, way: str) -> None:
     store = place(tmp_path / "n1" / "store")
-    presence = Presence(store, store / "rocksdb")
+    presence = DirectoryCheck(store, store / "rocksdb")
     presence.check()
     vanish, words = WAYS[way]
     vanish(store)
@@ -240,7 +240,7 @@ def test_a_vanished_directory_is_noticed(tmp_path: Path, way: str) -> None:
 
 def test_a_file_system_that_has_become_read_only_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = place(tmp_path / "store")
-    presence = Presence(store, store / "rocksdb")
+    presence = DirectoryCheck(store, store / "rocksdb")
     monkeypatch.setattr(presence_module.os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_RDONLY))
     with pytest.raises(StorageError, match=r"has become read-only.*restart the node"):
         presence.check()

@@ -55,7 +55,7 @@ class TransferScenario:
 
     def send(self, dialogue: Dialogue[Answer], node: int = 0) -> list[Answer]:
         answers: list[Answer] = []
-        self.simulation.load.converse(node or self.coordinator, dialogue, answers.append)
+        self.simulation.load.run_dialogue(node or self.coordinator, dialogue, answers.append)
         return answers
 
     def reply(self, answers: list[Answer]) -> Answer:

@@ -48,19 +48,19 @@ def test_peers_outside_the_ring_are_limited_in_number(monkeypatch: pytest.Monkey
     monkeypatch.setattr("quorate.adapters.transport.roster.MEMBERS_MAX", 2)
     made = roster()
     for number in (4, 5):
-        made.welcome(make_member(number))
+        made.add_guest(make_member(number))
     assert made.admits(make_member(5)) and not made.admits(make_member(6))
-    made.part(4)
+    made.forget_guest(4)
     assert made.peer(4) is None and made.admits(make_member(6))
 
 
 def test_a_ring_change_admits_keeps_or_drops_a_peer_that_was_outside_the_ring() -> None:
     made = roster()
     for number in (4, 5, 6):
-        made.welcome(make_member(number))
+        made.add_guest(make_member(number))
     other = msgspec.structs.replace(make_member(5), id="ab" * 16)
     assert made.change([*MEMBERS, make_member(4)], [], []) == []
-    made.part(4)
+    made.forget_guest(4)
     assert made.peer(4) == make_member(4), "a member is not forgotten with its connection"
     assert made.change([*MEMBERS, make_member(4), other], [], []) == [5]
     assert made.peer(6) is not None
@@ -80,7 +80,7 @@ def test_a_removed_member_is_dropped_from_the_roster_unless_it_is_still_handing_
 def test_a_departing_member_may_reconnect_until_it_has_finished() -> None:
     made = roster()
     made.change(MEMBERS[:1], gone(2), [2])
-    made.part(2)
+    made.forget_guest(2)
     assert made.admits(MEMBERS[1])
     assert made.change(MEMBERS[:1], gone(2), [2]) == []
     assert made.peer(2) == MEMBERS[1]
@@ -97,8 +97,8 @@ def test_a_departing_member_need_not_have_been_known_as_a_member() -> None:
 
 def test_a_departed_peer_may_reconnect_only_under_its_own_id() -> None:
     made = roster()
-    made.welcome(make_member(4))
-    made.welcome(msgspec.structs.replace(make_member(5), id="ab" * 16))
+    made.add_guest(make_member(4))
+    made.add_guest(msgspec.structs.replace(make_member(5), id="ab" * 16))
     assert made.change(MEMBERS, gone(4, 5), [4, 5]) == [5]
     assert made.admits(make_member(5))
 

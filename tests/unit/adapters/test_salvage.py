@@ -12,7 +12,7 @@ import pytest
 
 from quorate._platform import deleted_open_file
 from quorate.adapters.storage import salvage as salvage_module
-from quorate.adapters.storage.directory_check import broken_files, put_back
+from quorate.adapters.storage.directory_check import broken_files, restore_deleted_table
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
@@ -122,7 +122,7 @@ def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
 @pytest.mark.parametrize("moved", [False, True])
 def test_a_start_finishes_an_interrupted_swap(store: Path, monkeypatch: pytest.MonkeyPatch, moved: bool) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(salvage_module, "_swap", lambda store: None)
+        patch.setattr(salvage_module, "_swap_in_rebuilt", lambda store: None)
         salvage(store)
     if moved:
         (store / "rocksdb").rename(store / "replaced")
@@ -160,6 +160,6 @@ def test_files_deleted_under_a_running_engine_are_detected(store: Path) -> None:
         damage_file(cut, "cut")
         damage_file(database / "CURRENT", "delete")
         assert set(broken_files(database, engine.tables())) == {deleted.name, cut.name, "CURRENT"}
-        assert not put_back(cut)
+        assert not restore_deleted_table(cut)
         if deleted_open_file(deleted) is not None:
-            assert put_back(deleted) and deleted.read_bytes() == content
+            assert restore_deleted_table(deleted) and deleted.read_bytes() == content

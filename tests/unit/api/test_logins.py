@@ -228,7 +228,7 @@ def test_a_network_prefix_counts_as_one_address_and_prefixes_use_bounded_memory(
     assert lock_table.check("default", "guess", "2001:db8:0:1::1:5000") == [WRONG]
     for number in range(ADDRESSES_MAX + 10):
         lock_table.check("default", "guess", f"10.{number >> 8}.{number & 255}.1:5000")
-    assert len(lock_table.logins._forgiven_ms) <= ADDRESSES_MAX
+    assert len(lock_table.logins._failures_expire_ms) <= ADDRESSES_MAX
 
 
 def test_changes_of_users_apply_to_logged_in_clients() -> None:
@@ -291,7 +291,7 @@ def test_logins_with_the_old_password_are_logged(caplog: pytest.LogCaptureFixtur
     for password in (PASSWORD, "another password"):
         [login] = lock_table.check("shop", password)
         assert isinstance(login, Login)
-        lock_table.logins.welcome(login, HERE)
+        lock_table.logins.log_login(login, HERE)
     assert lines(caplog) == [
         'login user=shop address=10.0.0.1 result="ok, with the old password"',
         "login user=shop address=10.0.0.1 result=ok",

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from quorate.cli.common.options import LocalPath
-from quorate.cli.import_export.exporter import written
+from quorate.cli.import_export.exporter import open_output
 from quorate.cli.import_export.s3 import PathOrS3
 from quorate.cli.main import COMMANDS, cli, run
 
@@ -82,7 +82,7 @@ def test_an_export_writes_through_a_symlink_or_a_pipe_without_replacing_it(tmp_p
     os.mkfifo(pipe)
     with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
         for path in (link, pipe):
-            with written(path) as out:
+            with open_output(path) as out:
                 out.write(b"line")
         assert reader.read() == (tmp_path / "file").read_bytes() == b"line"
     assert link.is_symlink() and pipe.is_fifo()

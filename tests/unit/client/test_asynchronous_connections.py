@@ -250,9 +250,9 @@ def test_waiting_for_a_slot_ends_with_a_slot_or_a_timeout() -> None:
     async def main() -> None:
         traffic = Traffic()
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
-        first, cancelled, third = (asyncio.create_task(traffic.room(60_000.0, retry=False)) for _ in range(3))
+        first, cancelled, third = (asyncio.create_task(traffic.wait_for_room(60_000.0, retry=False)) for _ in range(3))
         await admission()
-        assert "too many calls" in await traffic.room(1.0)
+        assert "too many calls" in await traffic.wait_for_room(1.0)
         traffic.in_flight -= 1
         traffic.admit()
         traffic.in_flight += 1  # The first call is sent.

@@ -140,7 +140,7 @@ def test_the_client_does_not_spend_calls_on_remeasuring_a_distant_node() -> None
     for second in range(1, 1_000):
         for node in near:
             node.observe(1.0)
-        router.fade(1_000.0 * second)
+        router.decay_latencies(1_000.0 * second)
         assert router.pick(replicas) is not far
     far.observe(2.0)
     assert far.distance_ms == 2.0, "a quick reply shows that it has come nearer"

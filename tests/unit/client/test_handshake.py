@@ -42,8 +42,8 @@ def test_the_handshake_depends_on_what_the_client_already_knows() -> None:
 )
 def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: str | None, replies: list[Any]) -> None:
     handshake = Handshake(password, cluster_id)
-    assert handshake.objection(replies) is None
-    surplus = handshake.objection([*replies, LOST])
+    assert handshake.check_replies(replies) is None
+    surplus = handshake.check_replies([*replies, LOST])
     assert surplus is not None and surplus.kind is NOT_SENT
 
 
@@ -72,7 +72,7 @@ def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: 
 def test_invalid_answers_close_the_connection(
     password: str | None, cluster_id: str | None, replies: list[Any], kind: FailureKind, words: str
 ) -> None:
-    objection = Handshake(password, cluster_id).objection(replies)
+    objection = Handshake(password, cluster_id).check_replies(replies)
     assert objection is not None
     assert objection.kind is kind
     assert re.search(words, objection.message)

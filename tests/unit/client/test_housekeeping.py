@@ -9,7 +9,7 @@ import pytest
 from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import RING_POLL_INTERVAL_MS
 from quorate.base.members import Member
-from quorate.client.policy.housekeeping import Timetable, learn_ring, placement_of_buckets
+from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring, placement_of_buckets
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind
 from quorate.client.wire.ring_reply import Placement
@@ -216,7 +216,7 @@ def test_the_client_learns_the_placement_of_buckets() -> None:
 def test_the_ring_is_polled_at_its_interval_and_sooner_on_demand() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2]))
-    timetable = Timetable(0.0)
+    timetable = HousekeepingSchedule(0.0)
     assert not timetable.poll_is_due(router, RING_POLL_INTERVAL_MS - 1.0)
     assert timetable.poll_is_due(router, RING_POLL_INTERVAL_MS)
     router.ring_wanted = True
@@ -228,7 +228,7 @@ def test_the_ring_is_polled_at_its_interval_and_sooner_on_demand() -> None:
 def test_housekeeping_wakes_for_the_next_probe() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2]))
-    timetable = Timetable(0.0)
+    timetable = HousekeepingSchedule(0.0)
     calm_ms = timetable.wait_ms(router, 0.0)
     router.nodes["10.0.0.1:7401"].suspect(0.0)
     assert timetable.wait_ms(router, 0.0) == router.nodes["10.0.0.1:7401"].probe_at_ms < calm_ms

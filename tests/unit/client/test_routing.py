@@ -83,7 +83,7 @@ def test_an_unused_nodes_latency_decays_until_it_is_tried_again() -> None:
         for node in fast:
             node.observe(1.0)
         now += 1_000
-        router.fade(now)
+        router.decay_latencies(now)
         picked = picked or router.pick(replicas) is slow
     assert picked
     slow.observe(100.0)

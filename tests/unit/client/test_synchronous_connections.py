@@ -126,10 +126,10 @@ def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytes
     now_ms = 0.0
 
     class Slow(Handshake):
-        def objection(self, replies: Sequence[Reply]) -> AttemptFailure | None:
+        def check_replies(self, replies: Sequence[Reply]) -> AttemptFailure | None:
             nonlocal now_ms
             now_ms += 5_000.0
-            return Handshake.objection(self, replies)
+            return Handshake.check_replies(self, replies)
 
     with FakeCluster(1) as cluster:
         node = SocketNode(cluster.nodes[0].address)

@@ -162,7 +162,7 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
             cluster.nodes[0].commands.clear()
             cluster.revive(0)
             for _ in range(5):
-                link.question("KV.MEMBERS")
+                link.ask_any_member("KV.MEMBERS")
             assert logins(cluster)[0] == 1
             for index in (1, 2):
                 cluster.kill(index)
@@ -170,4 +170,4 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
                 cluster.revive(index)
             with pytest.raises(PasswordRefused):
                 for _ in range(2):
-                    link.question("KV.MEMBERS")
+                    link.ask_any_member("KV.MEMBERS")

@@ -7,31 +7,31 @@ import pytest
 from quorate.base.limits import MIB
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.interface.reports.compaction import Room
+from quorate.interface.reports.compaction import DiskRoom
 from quorate.replica.disk_space import keep_reserve
 from tests.unit.isolated_sessions import Clients
 
 GIB = 1024 * MIB
-NEARLY_FULL = Room(GIB, 500 * MIB, 400 * MIB)
+NEARLY_FULL = DiskRoom(GIB, 500 * MIB, 400 * MIB)
 
 
 @pytest.mark.parametrize(
     ("room", "takes"),
     [
-        (Room(GIB, 900 * MIB, 100 * MIB), "all"),
+        (DiskRoom(GIB, 900 * MIB, 100 * MIB), "all"),
         (NEARLY_FULL, "deletes"),
-        (Room(GIB, 450 * MIB, 400 * MIB), "nothing"),
-        (Room(96 * MIB, 80 * MIB, 2 * MIB), "all"),
-        (Room(1000 * GIB, 40 * GIB, 2 * GIB), "all"),
-        (Room(1000 * GIB, 25 * GIB, 2 * GIB), "deletes"),
+        (DiskRoom(GIB, 450 * MIB, 400 * MIB), "nothing"),
+        (DiskRoom(96 * MIB, 80 * MIB, 2 * MIB), "all"),
+        (DiskRoom(1000 * GIB, 40 * GIB, 2 * GIB), "all"),
+        (DiskRoom(1000 * GIB, 25 * GIB, 2 * GIB), "deletes"),
     ],
 )
-def test_the_disk_reserve_depends_on_the_stores_size_not_the_disks(room: Room, takes: str) -> None:
+def test_the_disk_reserve_depends_on_the_stores_size_not_the_disks(room: DiskRoom, takes: str) -> None:
     read_only_mode = ReadOnlyMode()
     assert (keep_reserve(read_only_mode, room, 0.02) > 0) == (takes == "all")
     assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth else "all") == takes
     assert not read_only_mode.broken
-    keep_reserve(read_only_mode, Room(room.disk_bytes, room.disk_bytes, 0), 0.02)
+    keep_reserve(read_only_mode, DiskRoom(room.disk_bytes, room.disk_bytes, 0), 0.02)
     assert not read_only_mode.no_growth
 
 

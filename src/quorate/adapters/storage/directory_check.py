@@ -24,7 +24,7 @@ _REMEDY: Final = (
 )
 
 
-class Presence:
+class DirectoryCheck:
     """Remembers the identity of a store's directories, to detect later that they were replaced. Raises `OSError`."""
 
     def __init__(self, directory: Path, database: Path) -> None:
@@ -68,7 +68,7 @@ def broken_files(database: Path, tables: Mapping[str, int]) -> list[str]:
     return broken if any(database.glob("*.log")) else [*broken, "the log"]
 
 
-def put_back(table: Path) -> bool:
+def restore_deleted_table(table: Path) -> bool:
     """Restore a deleted table file from this process's open descriptor of it, if there is one. Blocks."""
     source = deleted_open_file(table)
     if source is None or table.exists():

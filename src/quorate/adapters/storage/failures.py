@@ -47,7 +47,7 @@ def is_lock(error: Exception) -> bool:
     return "lock hold by current process" in text or "While lock file" in text
 
 
-def explain(error: Exception) -> str:
+def explain_error(error: Exception) -> str:
     """Return the error's text, with the name of its system error and the next step if those are known."""
     text = str(error)
     for phrase, (number, advice) in _ADVICE_BY_TEXT.items():
@@ -60,16 +60,16 @@ def read_error(path: Path, error: Exception) -> StorageError:
     """Translate the error of a get or scan. Corruption becomes `DamagedRecord`, since the disk may still work."""
     if is_damage(error):
         return DamagedBlock(f"a stored block in {path} is damaged: {error}", path)
-    return StorageError(f"cannot read from {path}: {explain(error)}")
+    return StorageError(f"cannot read from {path}: {explain_error(error)}")
 
 
 def write_error(path: Path, error: Exception) -> StorageError:
-    return StorageError(f"cannot write to {path}: {explain(error)}")
+    return StorageError(f"cannot write to {path}: {explain_error(error)}")
 
 
 def sync_error(path: Path, error: Exception) -> StorageError:
     """Translate the error of a failed log sync, after which it is unknown which writes are on the disk."""
-    return StorageError(f"cannot sync the log of {path} to disk: {explain(error)}")
+    return StorageError(f"cannot sync the log of {path} to disk: {explain_error(error)}")
 
 
 def damaged_store(path: Path, reason: str) -> DamagedStore:
@@ -89,4 +89,4 @@ def open_error(path: Path, error: Exception) -> StartupError:
         )
     if is_damage(error):
         return damaged_store(path, str(error))
-    return StartupError(f"cannot open the store in {path}: {explain(error)}")
+    return StartupError(f"cannot open the store in {path}: {explain_error(error)}")

@@ -27,7 +27,7 @@ from rocksdict import ColumnFamily, Rdict, ReadOptions, WriteBatch
 
 from quorate._platform import flush_drive
 from quorate.adapters.storage.atomic_files import sync_directory
-from quorate.adapters.storage.directory_check import Presence
+from quorate.adapters.storage.directory_check import DirectoryCheck
 from quorate.adapters.storage.failures import is_damage, open_error, read_error, sync_error, write_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, HighWaterMarkFile, read_high_water_mark
 from quorate.adapters.storage.log_sync import Deliver, LogSyncer
@@ -98,11 +98,11 @@ class RocksDbEngine:
         self._database, damaged = open_database(path, block_cache_bytes, write_buffer_bytes, mark, on_torn_log)
         lower_background_priority()
         try:
-            self._bind(self._database)
+            self._cache_handles(self._database)
             self._directory_descriptor = os.open(path, os.O_RDONLY)
             sequence = self._sequence()
-            self._report, self._marker = _enter(path, sequence, damaged, mark)
-            self._presence = Presence(path, path / DATABASE_NAME)
+            self._report, self._marker = _begin_incarnation(path, sequence, damaged, mark)
+            self._presence = DirectoryCheck(path, path / DATABASE_NAME)
             manifest = manifest_of(path / DATABASE_NAME)
             assert manifest is not None, "RocksDB has just opened it"
             self._high_water_mark.begin(self._marker.incarnation, sequence, manifest)
@@ -245,7 +245,7 @@ class RocksDbEngine:
         """Return an object that measures and compacts this store. Its thread must end before `close`."""
         return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
 
-    def check_place(self) -> None:
+    def check_directory(self) -> None:
         """Raise `StorageError` if the store's directory is missing, replaced or read-only."""
         self._presence.check(files=False)
 
@@ -314,7 +314,7 @@ class RocksDbEngine:
         if failure is not None and reported is None:
             raise failure
 
-    def _bind(self, database: Rdict) -> None:
+    def _cache_handles(self, database: Rdict) -> None:
         """Cache the column family handles and methods that every request needs."""
         self._families = [database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         self._handles = [database.get_column_family_handle(FAMILY_NAMES[space]) for space in Space]
@@ -392,7 +392,9 @@ class RocksDbEngine:
         raise StorageError(f"the store in {self._path} is closed; open it again")
 
 
-def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None) -> tuple[OpenReport, Marker]:
+def _begin_incarnation(
+    path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None
+) -> tuple[OpenReport, Marker]:
     """Decide whether the store may have lost writes since it was last open, and write the marker for this
     incarnation."""
     last = read_marker(path)
@@ -401,7 +403,7 @@ def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None)
         clean, suspect, witness, before = False, not fresh, Witness.AGREES if fresh else Witness.SILENT, 0
     else:
         clean, before = last.state == "closed", last.incarnation
-        witness = max(last.witness, _witness(last, sequence, mark))
+        witness = max(last.witness, _compare_with_mark(last, sequence, mark))
         suspect = last.suspect or last.state == "failed" or sequence < last.sequence
         suspect = suspect or (last.state == "open" and witness != Witness.AGREES)
         if witness == Witness.DISAGREES:
@@ -417,7 +419,7 @@ def _enter(path: Path, sequence: int, damaged: bool, mark: HighWaterMark | None)
     return OpenReport(fresh, clean or fresh, suspect, witness), marker
 
 
-def _witness(last: Marker, sequence: int, mark: HighWaterMark | None) -> Witness:
+def _compare_with_mark(last: Marker, sequence: int, mark: HighWaterMark | None) -> Witness:
     """Compare the store with its high-water mark: the mark agrees, contradicts the store, or is unknown."""
     if mark is None:
         return Witness.SILENT

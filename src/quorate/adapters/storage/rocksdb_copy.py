@@ -52,7 +52,7 @@ def copy_running_database(database: Path, copy: Path, on_copied: Callable[[], No
             )
             if unchanged:
                 on_copied()
-            problem = _complete(copy)
+            problem = _prune_and_check(copy)
             if not problem:
                 if not unchanged:
                     on_copied()
@@ -80,7 +80,7 @@ def _copy_files(database: Path, copy: Path) -> None:
         shutil.copyfile(database / SETTINGS_NAME, copy / SETTINGS_NAME)
 
 
-def _complete(copy: Path) -> str:
+def _prune_and_check(copy: Path) -> str:
     """Remove the tables that the copy does not need. Return why the copy is unusable, or an empty string."""
     command = [sys.executable, "-m", __name__, str(copy)]
     # In a container or a systemd service, the node's own directory may be the only writable place.
@@ -97,7 +97,7 @@ def _complete(copy: Path) -> str:
     return f"{missing[0]} is missing" if missing else ""
 
 
-def _forget_cluster(copy: Path) -> list[str]:
+def _erase_metadata(copy: Path) -> list[str]:
     """Erase the node's metadata (`Space.META`) from the copy, and return the names of the remaining tables.
 
     Keys that begin with the byte 255 stay: they are the deduplication entries, which a restore needs.
@@ -126,7 +126,7 @@ def main() -> None:
     with closing(Snapshot(copy)) as snapshot:
         tables = snapshot.tables()
     if all((copy / name).exists() for name in tables):
-        tables = _forget_cluster(copy)
+        tables = _erase_metadata(copy)
     sys.stdout.write(json.dumps(tables))
 
 

@@ -17,9 +17,9 @@ from typing import Final
 _BLOCK_BYTES: Final = 32 * 1024
 _HEADER_BYTES: Final = 7
 _TYPE_AT: Final = 6
-_REUSED_TYPES: Final = frozenset({5, 6, 7, 8, 11, 131})
+_RECYCLED_TYPES: Final = frozenset({5, 6, 7, 8, 11, 131})
 """The record types that RocksDB writes only in recycled log files."""
-_WHOLE_TYPE: Final = b"\x01"
+_ORDINARY_TYPE: Final = b"\x01"
 
 
 def blocking_records(log: Path) -> list[int]:
@@ -28,7 +28,7 @@ def blocking_records(log: Path) -> list[int]:
     with log.open("rb") as file:
         start = 0
         while block := file.read(_BLOCK_BYTES):
-            found += [start + at for at in _headers(block) if block[at + _TYPE_AT] in _REUSED_TYPES]
+            found += [start + at for at in _headers(block) if block[at + _TYPE_AT] in _RECYCLED_TYPES]
             start += len(block)
     return found
 
@@ -40,11 +40,11 @@ def disarm_records(log: Path) -> list[int]:
         with log.open("r+b") as file:
             for at in found:
                 file.seek(at + _TYPE_AT)
-                file.write(_WHOLE_TYPE)
+                file.write(_ORDINARY_TYPE)
     return found
 
 
-def whole_bytes(log: Path) -> int:
+def complete_records_bytes(log: Path) -> int:
     """Return the length of the complete records in `log`. RocksDB ignores the rest as an unfinished write.
 
     Raises `OSError`.

@@ -18,7 +18,7 @@ from rocksdict import DBRecoveryMode, Options, Rdict
 
 from quorate.adapters.storage.failures import is_corruption, is_lock, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm_records, whole_bytes
+from quorate.adapters.storage.rocksdb_logs import blocking_records, complete_records_bytes, disarm_records
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, SALVAGING_RECOVERY, STRICT_RECOVERY, options_for
 from quorate.base.errors import DamagedStore, NewerFormat
 
@@ -84,7 +84,7 @@ def manifest_is_cut(directory: Path, mark: HighWaterMark) -> bool:
     manifest = manifest_of(directory)
     if manifest is None or manifest_number(manifest.name) != mark.manifest or not manifest.exists():
         return False
-    return whole_bytes(manifest) < mark.manifest_bytes
+    return complete_records_bytes(manifest) < mark.manifest_bytes
 
 
 def _refuse_without_current(directory: Path) -> None:

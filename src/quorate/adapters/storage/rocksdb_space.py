@@ -20,7 +20,7 @@ from quorate.adapters.storage.rocksdb_options import MERGE_BYTES_MAX, TABLE_FILE
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
-from quorate.interface.reports.compaction import Room, Usage
+from quorate.interface.reports.compaction import DiskRoom, Usage
 
 SLICE_FREE_BYTES: Final = 512 * MIB
 """The free space that compacting one slice needs. RocksDB stops all writes if a compaction runs out of space."""
@@ -60,13 +60,13 @@ class RocksDbSpace:
                 writes=data.latest_sequence_number(),
             )
 
-    def room(self) -> Room:
+    def room(self) -> DiskRoom:
         """Return the disk's free space and RocksDB's need for it. Unlike the other methods, it is safe on the event
         loop."""
         with self._as_storage_errors():
             disk = shutil.disk_usage(self._path)
             memory_bytes = self._total("rocksdb.cur-size-all-mem-tables")
-            return Room(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
+            return DiskRoom(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
 
     def _merged_bytes(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
         """Return the most that a compaction can write if it takes all level-0 tables and `deeper_bytes` of deeper

@@ -27,7 +27,7 @@ import msgspec
 from rocksdict import Rdict, WriteBatch
 
 from quorate.adapters.storage.atomic_files import replace_file, sync_directory
-from quorate.adapters.storage.failures import damaged_store, explain
+from quorate.adapters.storage.failures import damaged_store, explain_error
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
@@ -61,7 +61,7 @@ def prepare(store: Path) -> None:
 
     Raises `DamagedStore` if the manifest is truncated, because RocksDB would delete the tables that it no longer lists.
     """
-    _swap(store)
+    _swap_in_rebuilt(store)
     if _manifest_lacks_tables(store):
         raise damaged_store(store, "the end of its manifest is missing")
     if log_was_changed(store):
@@ -108,7 +108,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
         new.rename(store / _READY_NAME)
     finally:
         shutil.rmtree(new, ignore_errors=True)
-    _swap(store)
+    _swap_in_rebuilt(store)
     return count, gaps
 
 
@@ -175,7 +175,7 @@ def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
     except StorageError:
         raise
     except Exception as error:
-        raise StorageError(f"cannot write to {new}: {explain(error)}") from error
+        raise StorageError(f"cannot write to {new}: {explain_error(error)}") from error
     sync_directory(new)
     return count
 
@@ -206,7 +206,7 @@ def _set_aside(store: Path, gaps: list[Gap]) -> None:
     sync_directory(kept)
 
 
-def _swap(store: Path) -> None:
+def _swap_in_rebuilt(store: Path) -> None:
     """Replace the damaged database with the rebuilt one, if a rebuild has finished."""
     if (store / _READY_NAME).is_dir():
         with suppress(FileNotFoundError):  # An interrupted earlier attempt has already moved the damaged database.

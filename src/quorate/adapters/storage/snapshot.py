@@ -70,7 +70,7 @@ class Snapshot:
                 _declare_families(directory, Path(self._links.name))
                 self.dropped_tables = _make_manifest(Path(self._links.name))
             elif damaged:
-                _mend_current(Path(self._links.name))
+                _recreate_current_file(Path(self._links.name))
             self._database = Rdict(self._links.name, options, families, AccessType.read_only(False))
             self._families = [self._database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         except Exception as error:
@@ -116,7 +116,7 @@ class Snapshot:
         self._links.cleanup()
 
 
-def _mend_current(links: Path) -> None:
+def _recreate_current_file(links: Path) -> None:
     """Recreate the file CURRENT if it is missing or broken. It only holds the name of the newest manifest."""
     named = manifest_of(links)
     newest = max(links.glob("MANIFEST-*"), key=lambda file: manifest_number(file.name), default=None)

@@ -63,7 +63,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
             body = handshake.receive(await link.frame())
         peer = handshake.peer
         assert peer is not None
-        link.grow()
+        link.allow_full_frames()
         founds = peer.number == CANDIDATE
         proof = proof_of(candidacy.key, link.channel) if candidacy.key and not founds else ""
         link.write(encode_messages([replace(candidacy, key=proof, peers=candidacy.peers if founds else [])]))
@@ -90,7 +90,7 @@ async def answer_candidates(
         handshake.start(tls.channel)
         while not handshake.done:
             link.write(handshake.receive(await link.frame()) or b"")
-        link.grow()
+        link.allow_full_frames()
         for message in _CODEC.decode(await link.frame()):
             if isinstance(message, Candidacy):
                 on_asked(message)
@@ -190,7 +190,7 @@ class _Link:
     def write(self, body: bytes) -> None:
         self._writer.write(frame_header(len(body), time.monotonic() * 1000) + body)
 
-    def grow(self) -> None:
+    def allow_full_frames(self) -> None:
         """Allow frames of full size, once the peer is authenticated."""
         self._frames.limit_bytes = FRAME_BYTES_MAX
 

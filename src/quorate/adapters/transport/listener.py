@@ -75,7 +75,7 @@ class TlsListener:
                 try:
                     accepted, address = await loop.sock_accept(listener)
                 except OSError as error:
-                    if self._refusal_log.first("", str(error)):
+                    if self._refusal_log.is_first("", str(error)):
                         log.warning("cannot accept connections from other nodes: %s; trying again", error)
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                     continue
@@ -95,7 +95,7 @@ class TlsListener:
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except ssl.SSLError as error:
-            if self._refusal_log.first(remote, str(error.reason)):
+            if self._refusal_log.is_first(remote, str(error.reason)):
                 log.warning(
                     "no TLS handshake with %s: %s. Either it is not a Quorate node, or it runs Quorate 0.1, which "
                     "cannot work with this version. In that case, restart it with this version",
@@ -112,7 +112,7 @@ class OnceLog:
         self._capacity = capacity
         self._seen: OrderedDict[tuple[str, str], None] = OrderedDict()
 
-    def first(self, subject: str, text: str) -> bool:
+    def is_first(self, subject: str, text: str) -> bool:
         """True if this pair is new, and should be logged."""
         key = (subject, text)
         if key in self._seen:

@@ -77,12 +77,12 @@ class Roster:
             return member.id == peer.id
         return self._is_newcomer(peer) and (peer.number in self._guests or len(self._guests) < MEMBERS_MAX)
 
-    def welcome(self, peer: Member) -> None:
+    def add_guest(self, peer: Member) -> None:
         assert self.admits(peer)
         if peer.number not in self.expected_members:
             self._guests[peer.number] = peer
 
-    def part(self, number: int) -> None:
+    def forget_guest(self, number: int) -> None:
         """Forget `number` if it was only a guest, because its connection has ended."""
         self._guests.pop(number, None)
 

@@ -232,7 +232,7 @@ class TcpTransport:
         if not self._running or self._is_cut_off:
             return False
         if connection.dialled is None and len(self._unauthenticated) >= PEER_CONNECTIONS_MAX:
-            if self._refusals.first("", "crowd"):
+            if self._refusals.is_first("", "crowd"):
                 log.warning(
                     "%d connections are waiting for their handshake; closing the oldest", len(self._unauthenticated)
                 )
@@ -283,7 +283,7 @@ class TcpTransport:
         if self._running:
             self._explain_end(connection, cause, was_ready)
         if was_ready:
-            self._roster.part(number)  # Keep its counters, which greetings compare with the peer's own.
+            self._roster.forget_guest(number)  # Keep its counters, which greetings compare with the peer's own.
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
             self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms)
@@ -343,7 +343,7 @@ class TcpTransport:
                 # The handler's `on_disconnected` has just removed or replaced the member.
                 connection.end(PeerError(f"{peer.name} is no longer a member"))
                 return
-        self._roster.welcome(peer)
+        self._roster.add_guest(peer)
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
 
     def _loses_simultaneous_dial(self, newer: PeerConnection, number: int) -> bool:
@@ -425,7 +425,7 @@ class TcpTransport:
         await connect(self._tls, partial(self._connection, Role.DIALER, member), host, port)
 
     def _on_dial_failure(self, member: Member, cause: Exception) -> None:
-        if self._refusals.first(_subject(member.number), "unreachable"):
+        if self._refusals.is_first(_subject(member.number), "unreachable"):
             log.warning("%s at %s is unreachable: %s; retrying", member.name, member.peer_address, cause)
 
     # Closing connections.
@@ -505,7 +505,7 @@ class TcpTransport:
         refused_by_peer = refusal is not None and refusal.answer is None
         kind = refusal.code if refusal is not None and not refused_by_peer else type(cause).__name__
         subject = _subject(number) if member is not None else connection.remote.rpartition(":")[0]
-        if self._refusals.first(subject, kind):
+        if self._refusals.is_first(subject, kind):
             log.warning("%s %s: %s", "refused by" if refused_by_peer else "no handshake with", peer, reason)
 
 

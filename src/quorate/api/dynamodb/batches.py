@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec import Raw
 
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
+from quorate.api.dynamodb.capacity import CAPACITY, METRICS, CapacityMeter, collection_metrics
 from quorate.api.dynamodb.clauses import PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import Read, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import (
@@ -105,7 +105,7 @@ async def batch_get_item(call: Call, request: Document) -> Document:
     results = _unless_all_failed(await try_each(call, gets, _BatchReply().read))
     responses: dict[str, list[Raw]] = {label: [] for label in parts}
     unprocessed: Document = {}
-    meter = Meter(request)
+    meter = CapacityMeter(request)
     for get, result in zip(gets, results, strict=True):
         if result is None or isinstance(result, Exception):
             unprocessed.setdefault(get.label, {**parts[get.label], "Keys": []})["Keys"].append(get.key)
@@ -177,7 +177,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
         raise invalid(DUPLICATES)
     # Unprocessed items are retried, which a read-only table would refuse for ever.
     require_writable(call.session.store, [write.key for write in checked])
-    meter = Meter(request)
+    meter = CapacityMeter(request)
     results = await try_each(
         call, checked, lambda session, one: writes.write_one(session, call.catalog, one, meter.is_wanted)
     )

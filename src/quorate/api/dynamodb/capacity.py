@@ -19,7 +19,7 @@ _READ_UNIT_BYTES: Final = 4 * KIB
 _WRITE_UNIT_BYTES: Final = KIB
 
 
-class Meter:
+class CapacityMeter:
     """Adds up the capacity units of one request. Transactions pass `kind` ("Read" or "Write"), and cost double."""
 
     def __init__(self, request: Document, kind: str = "") -> None:

@@ -67,13 +67,13 @@ def clauses_of(request: Document, *with_values: str) -> Clauses:
         absent = f"{' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         message = "ExpressionAttributeValues can only be specified when using expressions"
         raise invalid(message).formerly(f"{message}: {absent}")
-    clauses = _of_expressions(request) if expressions else _of_legacy(request)
+    clauses = _from_expressions(request) if expressions else _from_legacy(request)
     if "KeyConditions" in request:
         return clauses._replace(keys=legacy.key_conditions_of(request["KeyConditions"]))
     return clauses
 
 
-def _of_expressions(request: Document) -> Clauses:
+def _from_expressions(request: Document) -> Clauses:
     bindings = Bindings(request.get("ExpressionAttributeNames"), request.get("ExpressionAttributeValues"))
     actions = bindings.update(request["UpdateExpression"]) if "UpdateExpression" in request else ()
     keys, condition, filtered = [
@@ -85,7 +85,7 @@ def _of_expressions(request: Document) -> Clauses:
     return Clauses(condition or filtered, actions, projection, None if keys is None else key_conditions(keys))
 
 
-def _of_legacy(request: Document) -> Clauses:
+def _from_legacy(request: Document) -> Clauses:
     actions = legacy.actions_of(request.get("AttributeUpdates", {}))
     parameter = next((name for name in ("QueryFilter", "ScanFilter") if name in request), "Expected")
     projection = legacy.projection_of(request.get("AttributesToGet", []))

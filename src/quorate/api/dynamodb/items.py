@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, TABLE_NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
+from quorate.api.dynamodb.capacity import CAPACITY, METRICS, CapacityMeter, collection_metrics
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
 from quorate.data.session import Session
@@ -63,7 +63,7 @@ async def get_item(call: Call, request: Document) -> Document:
     item = await load(call.session, table.key_of(key), ITEMS)
     reply = {} if item is None else {"Item": apply_projection(item, clauses)}
     if "ReturnConsumedCapacity" in request:
-        meter = Meter(request)
+        meter = CapacityMeter(request)
         meter.read_item(table, item, request.get("ConsistentRead", False))
         reply |= meter.for_one_table()
     return reply
@@ -145,7 +145,7 @@ async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
 def _reply(request: Document, write: Write, written: Written) -> Document:
     if _REPORTS.isdisjoint(request):
         return {}
-    meter, wanted = Meter(request), request.get("ReturnValues", "NONE")
+    meter, wanted = CapacityMeter(request), request.get("ReturnValues", "NONE")
     meter.write(write.table, written)
     reply = meter.for_one_table()
     if attributes := _returned_attributes(wanted, write, written):

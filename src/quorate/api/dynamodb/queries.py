@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, Meter
+from quorate.api.dynamodb.capacity import CAPACITY, CapacityMeter
 from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
 from quorate.api.dynamodb.items import apply_projection
 from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
@@ -193,7 +193,13 @@ def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
 
 
 async def filter_and_project(
-    call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None, meter: Meter
+    call: Call,
+    request: Document,
+    clauses: Clauses,
+    page: reads.Page,
+    table: Table,
+    index: Index | None,
+    meter: CapacityMeter,
 ) -> list[Item]:
     """Filter and project the items of a page, and add their capacity to `meter`."""
     consistent = request.get("ConsistentRead", False)
@@ -224,7 +230,7 @@ async def filter_and_project(
 async def _reply(
     call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None
 ) -> Document:
-    meter = Meter(request)
+    meter = CapacityMeter(request)
     items = await filter_and_project(call, request, clauses, page, table, index, meter)
     reply: Document = {"Count": len(items), "ScannedCount": len(page.items), **meter.for_one_table()}
     if request.get("Select") != "COUNT":

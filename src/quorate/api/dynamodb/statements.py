@@ -25,7 +25,7 @@ from quorate.api.dynamodb.call import (
     Operation,
     ReadResult,
 )
-from quorate.api.dynamodb.capacity import CAPACITY, Meter, sum_capacity
+from quorate.api.dynamodb.capacity import CAPACITY, CapacityMeter, sum_capacity
 from quorate.api.dynamodb.clauses import Clauses
 from quorate.api.dynamodb.shapes import Shape, checked_request, list_of, one_of, structure
 from quorate.base.errors import CallerError, Forbidden
@@ -125,7 +125,7 @@ def _inserted_item(table: Table, statement: Statement) -> Item:
 async def _read_single(session: Session, request: Document, single: _SingleItemStatement) -> Document:
     """Read one item, and return a reply like that of GetItem."""
     read = await items.read_item(session, await session.get(single.table.key_of(single.key)), single.clauses)
-    meter = Meter(request)
+    meter = CapacityMeter(request)
     meter.read(single.table, read.size, request.get("ConsistentRead", False))
     return ({} if read.shown is None else {"Item": read.shown}) | meter.for_one_table()
 
@@ -141,8 +141,8 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
     parts = statement_keys.queries_of(table, index, statement.where, descending)
     if parts is not None:
         queries.check_filter(table, index, clauses)
-        parts = parts if start is None else _remaining(parts, indexes.place_of(table, index, start), reverse)
-    meter, found, size, limit = Meter(request), list[Item](), 0, queries.limit_of(request)
+        parts = parts if start is None else _remaining_queries(parts, indexes.place_of(table, index, start), reverse)
+    meter, found, size, limit = CapacityMeter(request), list[Item](), 0, queries.limit_of(request)
     meter.include(table)
     for part in (
         [None] if parts is None else statement_keys.split_by_sort_key(table, index, statement.where, parts, reverse)
@@ -154,11 +154,11 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
         found += await queries.filter_and_project(call, request, clauses, page, table, index, meter)
         size, limit = size + page.size, limit - len(page.items)
         if page.full or size >= limits.PAGE_BYTES_MAX:
-            return {"Items": found, **meter.for_one_table(), **_continuation(request, table, index, page.items[-1])}
+            return {"Items": found, **meter.for_one_table(), **_next_token(request, table, index, page.items[-1])}
     return {"Items": found, **meter.for_one_table()}
 
 
-def _remaining(parts: list[statement_keys.Query], start: bytes, reverse: bool) -> list[statement_keys.Query]:
+def _remaining_queries(parts: list[statement_keys.Query], start: bytes, reverse: bool) -> list[statement_keys.Query]:
     """The queries that are left after the item at the place `start`."""
     for at, part in enumerate(parts):
         if part.places.contains(start):
@@ -166,7 +166,7 @@ def _remaining(parts: list[statement_keys.Query], start: bytes, reverse: bool) -
     raise invalid(_BAD_TOKEN)
 
 
-def _continuation(request: Document, table: Table, index: Index | None, last: Item) -> Document:
+def _next_token(request: Document, table: Table, index: Index | None, last: Item) -> Document:
     """`NextToken` holds the last key, and a hash that ties it to its statement."""
     key = table.key_attributes(last, index)
     packed = msgspec.msgpack.encode(key)

@@ -45,7 +45,7 @@ async def create_table(call: Call, request: Document) -> Document:
 async def describe_table(call: Call, request: Document) -> Document:
     table = await call.catalog.describe(call.session, request["TableName"])
     description = describe(call, table)
-    creating = [] if table.deleting else await indexes.being_created(call.session, call.catalog.node, table)
+    creating = [] if table.deleting else await indexes.indexes_being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
         if described["IndexName"] in creating:
             described |= {"IndexStatus": "CREATING", "Backfilling": True}
@@ -79,7 +79,7 @@ async def update_table(call: Call, request: Document) -> Document:
         await call.session.pause(limits.SETTLING_MS)
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
     description = describe(call, table, "" if only_protects else "UPDATING")
-    creating = await indexes.being_created(call.session, call.catalog.node, table)
+    creating = await indexes.indexes_being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
         if before[0].index(name := described["IndexName"]) is None or name in creating:
             described |= {"IndexStatus": "CREATING", "Backfilling": before[0].index(name) is not None}
@@ -212,7 +212,7 @@ async def describe_endpoints(call: Call, request: Document) -> Document:
     return {"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": _ENDPOINT_MINUTES}]}
 
 
-def _nothing_listed(member: str, **parameters: Shape) -> Operation:
+def _empty_list_operation(member: str, **parameters: Shape) -> Operation:
     """A List operation for resources that Quorate cannot create. Its result is always empty."""
 
     async def run(call: Call, request: Document) -> Document:
@@ -297,12 +297,12 @@ OPERATIONS: Final = {
     "GetResourcePolicy": Operation(get_resource_policy, required(ResourceArn=_ARN)),
     "DescribeLimits": Operation(describe_limits, structure()),
     "DescribeEndpoints": Operation(describe_endpoints, structure()),
-    "ListBackups": _nothing_listed(
+    "ListBackups": _empty_list_operation(
         "BackupSummaries", Limit=Shape(int, 1, _LISTED_MAX), BackupType=one_of("USER", "SYSTEM", "AWS_BACKUP", "ALL")
     ),
-    "ListExports": _nothing_listed("ExportSummaries", MaxResults=Shape(int, 1, 25)),
-    "ListImports": _nothing_listed("ImportSummaryList", PageSize=Shape(int, 1, 25)),
-    "ListGlobalTables": _nothing_listed("GlobalTables", Limit=POSITIVE, ExclusiveStartGlobalTableName=NAME),
+    "ListExports": _empty_list_operation("ExportSummaries", MaxResults=Shape(int, 1, 25)),
+    "ListImports": _empty_list_operation("ImportSummaryList", PageSize=Shape(int, 1, 25)),
+    "ListGlobalTables": _empty_list_operation("GlobalTables", Limit=POSITIVE, ExclusiveStartGlobalTableName=NAME),
     "ListContributorInsights": Operation(
         list_contributor_insights, structure(TableName=TABLE_NAME, MaxResults=Shape(int, high=_LISTED_MAX))
     ),

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.api.dynamodb.call import ATTRIBUTES, TABLE_NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, METRICS, Meter, collection_metrics
+from quorate.api.dynamodb.capacity import CAPACITY, METRICS, CapacityMeter, collection_metrics
 from quorate.api.dynamodb.clauses import NAMES, Clauses, clauses_of
 from quorate.api.dynamodb.items import CONDITION, ParsedWrite, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import Shape, list_of, required, structure
@@ -50,7 +50,7 @@ async def write_together(call: Call, request: Document, entries: list[Document],
     if token is not None:
         await call.catalog.prepare_bucket(call.session, TOKEN_BUCKET)
     results = await writes.write_all(call.session, call.catalog, checked, token)
-    meter = Meter(request, "Read" if results is None else "Write")
+    meter = CapacityMeter(request, "Read" if results is None else "Write")
     for at, write in enumerate(checked):
         if results is not None:
             meter.write(write.table, results[at])
@@ -120,7 +120,7 @@ async def read_together(call: Call, request: Document, gets: Sequence[tuple[Tabl
     """Read the items with these keys as one transaction."""
     keys = [table.key_of(key) for table, key, _ in gets]
     _check_distinct(keys)
-    meter, size, responses = Meter(request, "Read"), 0, []
+    meter, size, responses = CapacityMeter(request, "Read"), 0, []
     for (table, _, clauses), found in zip(gets, await reads.snapshot(call.session, keys), strict=True):
         read = await read_item(call.session, found, clauses)
         size += read.size

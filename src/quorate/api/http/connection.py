@@ -407,7 +407,7 @@ class ServerState:
             take_in_more(connection.transport)
         if login != connection.login:  # The user or the password has changed.
             connection.login = login
-            self.logins.welcome(login, connection.address)
+            self.logins.log_login(login, connection.address)
 
     def log_slow(self, method: str, target: str, address: str, duration_ms: float) -> None:
         arguments, log = [part.encode(errors="backslashreplace") for part in ("HTTP", method, target)], self.command_log

@@ -1,6 +1,7 @@
 """Declares every route of the HTTP interface. The same declarations route requests and generate the OpenAPI document.
 
-To add a route, write a handler, and add an entry to `ROUTES`. Responses that any route can give are in `COMMON`.
+To add a route, write a handler, and add an entry to `ROUTES`. Responses that any route can give are in
+`COMMON_ANSWERS`.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def _problem(status: int, description: str, *headers: str) -> Answer:
     return Answer(status, description, ProblemDocument, headers=headers)
 
 
-COMMON = (
+COMMON_ANSWERS = (
     _problem(400, "The request is malformed; `detail` says how."),
     _problem(401, "A password is configured, and the request has none, or a wrong one."),
     _problem(403, "The user lacks the required right."),
@@ -51,7 +52,7 @@ COMMON = (
     _problem(431, "Request line and header fields are too large."),
 )
 """The responses that any route can give."""
-COMMON_OF_CHANGES = (_problem(403, "The user lacks the required right, or the request comes from another origin."),)
+COMMON_WRITE_ANSWERS = (_problem(403, "The user lacks the required right, or the request comes from another origin."),)
 
 _UNAVAILABLE = _problem(503, "Not done: the quorum cannot be met, or the node sheds load.", "Retry-After")
 _UNKNOWN = _problem(504, "The request may have been done: `outcome` is `unknown`.")
@@ -153,7 +154,7 @@ async def _get_openapi(call: Call) -> web.StreamResponse:
 
 @cache
 def _openapi_document() -> openapi.Document:
-    return openapi.openapi_document(ROUTES, COMMON, COMMON_OF_CHANGES)
+    return openapi.openapi_document(ROUTES, COMMON_ANSWERS, COMMON_WRITE_ANSWERS)
 
 
 _HEALTH_ANSWER = Answer(200, "Yes.", health.HealthDocument)

@@ -149,7 +149,7 @@ def _plan(
         return None
     transaction = yield from _transaction_of(uses, bool(watched), connection.server.database.transaction_keys_max)
     try:
-        first = yield from _runs_first(uses, transaction, watched)
+        first = yield from _count_before_transaction(uses, transaction, watched)
     except CallerError:
         if watched or any(use.keys for use in uses.values()):
             raise
@@ -254,7 +254,7 @@ def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -
     return found if watching or blocks or len(found.places) > (0 if needs_one else 1) else None
 
 
-def _runs_first(
+def _count_before_transaction(
     uses: dict[int, _KeyUsage], transaction: _Transaction | None, watched: Mapping[Key, Context]
 ) -> Divided[int]:
     """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
@@ -288,7 +288,7 @@ class _Batch:
     _watched: Mapping[Key, Context]
     _header: bytes
     """The array header of EXEC's reply. Empty if it has been sent already."""
-    _bodies: dict[int, bytes] = field(default_factory=dict)
+    _replies: dict[int, bytes] = field(default_factory=dict)
     """The replies so far, by the position of their command."""
     _bodies_bytes: int = 0
 
@@ -302,14 +302,14 @@ class _Batch:
         except WatchedKeyChanged:
             return replies.null_array(call.resp3)
         places = range(self._first, len(self._commands))
-        is_whole = len(self._bodies) == len(places)
+        is_whole = len(self._replies) == len(places)
         if self._header and failure is not None and (self._watched or is_whole):
             return encoded(failure)
         return await slices.stepped(call, self._assemble_reply(call.connection, places))
 
     def _assemble_reply(self, connection: RespConnection, places: range) -> Divided[bytes]:
         """Return the whole reply if all commands were in the transaction, or else have the connection run the rest."""
-        is_complete = len(self._bodies) == len(places)
+        is_complete = len(self._replies) == len(places)
         known: list[bytes] = []
         again: list[list[bytes]] = []
         instead = [EXEC]
@@ -318,8 +318,8 @@ class _Batch:
                 yield
             some = places[begin : begin + _COMMANDS_PER_STEP]
             if not is_complete:
-                again += [instead if place in self._bodies else self._commands[place] for place in some]
-            bodies = [self._bodies.pop(place) for place in some if place in self._bodies]
+                again += [instead if place in self._replies else self._commands[place] for place in some]
+            bodies = [self._replies.pop(place) for place in some if place in self._replies]
             known += [b"".join(bodies)] if is_complete else bodies
             # Free the commands a slice at a time.
             self._commands[some.start : some.stop] = [instead] * len(some)
@@ -373,7 +373,7 @@ class _Batch:
             self._store_reply(call, place, body)
 
     def _store_reply(self, call: Call, place: int, reply: bytes) -> None:
-        more_bytes = len(reply) - len(self._bodies.get(place, b""))
-        self._bodies[place] = reply
+        more_bytes = len(reply) - len(self._replies.get(place, b""))
+        self._replies[place] = reply
         self._bodies_bytes += more_bytes
         call.hold(more_bytes)

@@ -21,7 +21,7 @@ from quorate.base.keyspace import DEFAULT_BUCKET, canonical_name, split_name
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 UNKNOWN: Final = 0
-LATER: Final = 1
+LATER_RELEASE: Final = 1
 """The client has sent something that the client of the first release never sends."""
 POSSIBLY_FIRST: Final = 2
 FIRST: Final = 3
@@ -40,7 +40,7 @@ def after_get(client: int, limit: TimeLimit) -> int:
     if client == PRESUMED_FIRST and sent_ms == NOT_GIVEN:
         return client
     if not limit_ms or sent_ms != NOT_GIVEN:
-        return LATER
+        return LATER_RELEASE
     chosen_by_hand = limit_ms % 50 == 0 and limit_ms % 9 != 0
     return client if chosen_by_hand else FIRST
 

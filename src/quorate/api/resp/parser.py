@@ -95,7 +95,7 @@ class RequestParser:
         "_command_bytes",
         "_commands_to_replay",
         "_data",
-        "_missing",
+        "_missing_arguments",
         "_needed_bytes",
         "_partial",
         "_position",
@@ -123,7 +123,7 @@ class RequestParser:
         self._needed_bytes = 0
         """The length that `_partial` must reach before parsing can continue."""
         self._arguments: list[bytes] = []
-        self._missing = 0
+        self._missing_arguments = 0
         """How many arguments of the current command are still to come. Zero between commands."""
         self._bulk_bytes = _HEADER_NOT_READ
         self._command_bytes = 0
@@ -138,7 +138,7 @@ class RequestParser:
     @property
     def in_command(self) -> bool:
         """True if only part of a command has arrived."""
-        return self._missing > 0 or len(self._partial) > 0
+        return self._missing_arguments > 0 or len(self._partial) > 0
 
     @property
     def has_more(self) -> bool:
@@ -190,7 +190,7 @@ class RequestParser:
         command has arrived."""
         self._commands_to_replay = []
         self._again_bytes = 0
-        if not self._missing:
+        if not self._missing_arguments:
             return
         if self._arguments and self._arguments[0].upper() in _TAKE_TYPED_VALUES:
             self._refusal = None  # The value's size has not been checked yet.
@@ -216,7 +216,7 @@ class RequestParser:
             return again
         data = self._data
         while (at := self._position) < len(data):
-            if self._missing:
+            if self._missing_arguments:
                 return self._next_arguments()
             if data[at] != _ARRAY:
                 line = self._next_inline()
@@ -229,7 +229,7 @@ class RequestParser:
                 and data[at + 2] == _CR
                 and data[at + 3] == _LF
             ):
-                self._missing = data[at + 1] - _ZERO
+                self._missing_arguments = data[at + 1] - _ZERO
                 self._position = at + _SHORT_HEADER_BYTES
                 return self._next_arguments()
             stop = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
@@ -239,7 +239,7 @@ class RequestParser:
             count = self._count(data[at + 1 : stop])
             self._position = stop + 2
             if count:
-                self._missing = count
+                self._missing_arguments = count
                 return self._next_arguments()
         self._data = b""
         self._position = 0
@@ -252,7 +252,7 @@ class RequestParser:
         available: i64 = len(data)
         size: i64 = self._bulk_bytes
         total: i64 = self._command_bytes
-        for missing in range(self._missing, 0, -1):
+        for missing in range(self._missing_arguments, 0, -1):
             if size < 0:
                 # In compiled code, reading the size digit by digit is several times faster than searching and slicing.
                 stop, size = at + 1, 0
@@ -285,7 +285,7 @@ class RequestParser:
             at = end + 2
             size = _HEADER_NOT_READ
         self._position = at
-        self._missing = 0
+        self._missing_arguments = 0
         self._bulk_bytes = _HEADER_NOT_READ
         self._command_bytes = 0
         self._arguments = []
@@ -315,7 +315,7 @@ class RequestParser:
     def _save_position(self, at: int, missing: int, bulk_bytes: int, command_bytes: int) -> None:
         """Save the position in the current command until more input arrives."""
         self._position = at
-        self._missing = missing
+        self._missing_arguments = missing
         self._bulk_bytes = bulk_bytes
         self._command_bytes = command_bytes
 

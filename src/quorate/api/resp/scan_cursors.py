@@ -54,7 +54,7 @@ class ScanCursors:
         """The positions of this node's clients, least recently used first."""
         self._peer_positions: dict[int, _Position] = {}
 
-    def number_of(self, session: Session, subject: bytes, text: str, before: int) -> int:
+    def store_cursor(self, session: Session, subject: bytes, text: str, before: int) -> int:
         """Store the position `text`, which follows the cursor `before`, and return its cursor. Returns 0 at the end."""
         number = 0
         if not text:
@@ -66,7 +66,7 @@ class ScanCursors:
         self._send(position)
         return number
 
-    async def text_of(self, session: Session, subject: bytes, number: int) -> str:
+    async def position_of(self, session: Session, subject: bytes, number: int) -> str:
         """Return the position of a cursor. It stays stored, since a client may repeat a page. Raises `CallerError`."""
         if number == 0:
             return ""

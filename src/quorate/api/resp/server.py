@@ -40,7 +40,7 @@ def _with_audit_log(command: Command) -> Command:
 def _run_audited_action(command: Command, connection: RespConnection, arguments: list[bytes]) -> None:
     """Run an operator's action, and log it with its result."""
     account, address = connection.account, connection.address
-    shown = arguments[: _shown_of(command, connection, arguments)]
+    shown = arguments[: _audited_argument_count(command, connection, arguments)]
     action = " ".join([argument[:ARGUMENT_BYTES_SHOWN].decode(errors="backslashreplace") for argument in shown])
 
     def answered(reply: bytes) -> None:
@@ -60,7 +60,7 @@ def _run_audited_action(command: Command, connection: RespConnection, arguments:
     pending.ticket.answered = answered
 
 
-def _shown_of(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
+def _audited_argument_count(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
     """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
     be a password."""
     if command.name == "kv.user":  # A password follows the rights, which are JSON, or takes their place.

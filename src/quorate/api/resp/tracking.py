@@ -34,7 +34,7 @@ _KEYS_PER_COMMAND_MAX: Final = 10_000
 _REDIRECT_RETRY_MS: Final = 1_000
 
 
-class Reader(Protocol):
+class TrackedConnection(Protocol):
     """The part of `RespConnection` that tracking uses."""
 
     number: int
@@ -50,7 +50,7 @@ class Reader(Protocol):
 class Tracker:
     """The options of a client that has turned tracking on."""
 
-    def __init__(self, connection: Reader) -> None:
+    def __init__(self, connection: TrackedConnection) -> None:
         self.connection = connection
         self.options: set[bytes] = set()
         """Some of BCAST, OPTIN, OPTOUT and NOLOOP."""
@@ -64,7 +64,7 @@ class Tracker:
 class Tracking:
     """The keys that the clients of one node may have cached."""
 
-    def __init__(self, store: Store, scheduler: Scheduler, connections: Mapping[int, Reader]) -> None:
+    def __init__(self, store: Store, scheduler: Scheduler, connections: Mapping[int, TrackedConnection]) -> None:
         self._store, self._scheduler, self._connections = store, scheduler, connections
         self.trackers: dict[int, Tracker] = {}
         self.broadcasts: dict[int, Tracker] = {}
@@ -190,7 +190,7 @@ def _should_notify(tracker: Tracker, change: Changed) -> bool:
     return not _is_own(tracker, change) and tracker.connection.account.reads(change.bucket)
 
 
-def _push(connection: Reader, names: list[bytes] | None, redirected: bool = False) -> None:
+def _push(connection: TrackedConnection, names: list[bytes] | None, redirected: bool = False) -> None:
     if connection.resp3:
         connection.push(replies.push(replies.encode([b"invalidate", names], True)))
     elif redirected and connection.subscriber is not None:

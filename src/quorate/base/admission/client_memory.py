@@ -20,7 +20,7 @@ from quorate.base.limits import CLIENT_HELD_BYTES_MAX, CLIENT_STALLED_MS, CLIENT
 from quorate.base.ports import Clock
 
 
-class Holder(Protocol):
+class MemoryHolder(Protocol):
     """A client's connection."""
 
     def give_way(self) -> None:
@@ -38,7 +38,7 @@ class ClientMemory:
     ) -> None:
         self._clock = clock
         self._connection_bytes_max = connection_bytes_max
-        self._holders: dict[Holder, tuple[int, float]] = {}
+        self._holders: dict[MemoryHolder, tuple[int, float]] = {}
         """Maps each connection to (bytes held, time since which it has freed none), with the earliest time first."""
         self.bytes_max = bytes_max
         self.held_bytes = 0
@@ -48,7 +48,7 @@ class ClientMemory:
         self.share_bytes = min(connection_bytes_max, bytes_max)
         """The current limit for each connection. One that holds this much starts no further command."""
 
-    def hold(self, holder: Holder, size: int) -> bool:
+    def hold(self, holder: MemoryHolder, size: int) -> bool:
         """Record that `holder` now holds `size` bytes. Returns False if there is no room; `holder` must then free
         them."""
         before, since_ms = self._holders.get(holder, (0, 0.0))
@@ -76,13 +76,13 @@ class ClientMemory:
     def end_read(self, size: int) -> None:
         self.reading_bytes -= size
 
-    def _make_room(self, size: int, asking: Holder | None) -> bool:
+    def _make_room(self, size: int, asking: MemoryHolder | None) -> bool:
         """True if there is room for `size` more bytes, if necessary after closing stalled connections."""
         excess = self.held_bytes + self.reading_bytes + size - self.bytes_max
         if excess <= 0:
             return True
         latest_ms = self._clock.monotonic_ms() - CLIENT_STALLED_MS
-        stalled: list[Holder] = []
+        stalled: list[MemoryHolder] = []
         for holder, (held, since_ms) in self._holders.items():
             if excess <= 0 or since_ms > latest_ms:
                 break

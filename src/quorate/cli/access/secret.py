@@ -86,7 +86,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
         check_answerable(yes, as_json)
     with ClusterLink(*cluster) as link:
         link.learn_members()
-        document = link.question("KV.SECRET", "BEGIN", write=True)
+        document = link.ask_any_member("KV.SECRET", "BEGIN", write=True)
         document = _wait(link, document, 0 if now else timeout_s)
         needed = needed_by(document)
         if needed and not now:
@@ -96,7 +96,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
             click.echo("both secrets stay valid", err=True)
             return ERROR
         if document["rotating"]:
-            document = link.question("KV.SECRET", "FINISH", *(["NOW"] if now else []), write=True)
+            document = link.ask_any_member("KV.SECRET", "FINISH", *(["NOW"] if now else []), write=True)
             document["cut_off"] = needed
     show_document(document, as_json, _print)
     return OK
@@ -113,7 +113,7 @@ def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict
             click.echo(f"Both secrets are valid. Waiting for {', '.join(needed)}", err=True)
             said = needed
         pause()
-        document = link.question("KV.SECRET", "STATUS")
+        document = link.ask_any_member("KV.SECRET", "STATUS")
     return document
 
 

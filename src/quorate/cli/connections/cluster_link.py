@@ -23,14 +23,14 @@ ANSWER_TIMEOUT_S = 20.0
 
 
 class ClusterLink(Link):
-    """A link to `node`, whose `question` and `until` move on to other members once that node is gone."""
+    """A link to `node`, whose `ask_any_member` and `until` move on to other members once that node is gone."""
 
     def __init__(self, node: str, password: str | None) -> None:
         super().__init__(node, password, ANSWER_TIMEOUT_S)
         self._route = [node]
         """The addresses in the order in which they are tried, beginning with the current one."""
 
-    def question(self, *arguments: bytes | str | int, write: bool = False) -> Any:
+    def ask_any_member(self, *arguments: bytes | str | int, write: bool = False) -> Any:
         """Return the JSON reply of the first known member that answers. Raises `Unavailable` if none does.
 
         A `write` moves on to the next member only if the previous one has certainly not done it.
@@ -55,7 +55,7 @@ class ClusterLink(Link):
 
         The current node is retried after each fallback, because behind port forwarding it is the only reachable one.
         """
-        document: dict[str, Any] = self.question("KV.MEMBERS")
+        document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
         here = self._route[0]
         others = dict.fromkeys(one["client_address"] for one in document["members"] if one["client_address"] != here)
         self._route = [address for other in others for address in (here, other)] or [here]
@@ -70,7 +70,7 @@ class ClusterLink(Link):
         heard_at = time.monotonic()
         while True:
             try:
-                document: dict[str, Any] = self.question(command)
+                document: dict[str, Any] = self.ask_any_member(command)
             except Unavailable:
                 if time.monotonic() - heard_at > RECONNECT_TIMEOUT_S:
                     raise

@@ -23,7 +23,7 @@ from quorate.base.keyspace import DEFAULT_BUCKET
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, REQUEST_TIMEOUT_MAX_MS
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import F, json_option, stack_decorators
-from quorate.cli.connections.tls import encrypted, tls_options
+from quorate.cli.connections.tls import tls_options, wrap_in_tls
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
@@ -157,7 +157,7 @@ class Link:
             from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - only this error pays for it
 
             raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice(address)}") from None
-        connection = self._connection = Connection(encrypted(connected, self._addresses[address][0], address))
+        connection = self._connection = Connection(wrap_in_tls(connected, self._addresses[address][0], address))
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))
         if len(self._addresses) > 1:

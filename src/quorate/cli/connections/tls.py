@@ -68,7 +68,7 @@ def client_context(
     return context
 
 
-def encrypted(connected: socket.socket, host: str, address: str) -> socket.socket:
+def wrap_in_tls(connected: socket.socket, host: str, address: str) -> socket.socket:
     """Wrap the connection in TLS if the options ask for it. Raises `CallerError` or `Unavailable` on failure."""
     context = tls_context()
     if context is None:

@@ -24,7 +24,7 @@ from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, FOLLOW, BucketSettings
+from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, USE_DEFAULT, BucketSettings
 
 PLANS_MAX = 20
 """The most changes by other operators that this command waits for before it gives up."""
@@ -156,8 +156,8 @@ def set_command(
         document = changed(link, [*asked, *properties], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
-            ended = watch_plan(link, link.question("KV.TRANSFERS"))
-            before, document = document, link.question(*asked)
+            ended = watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
+            before, document = document, link.ask_any_member(*asked)
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
     show_document(document, as_json, _print)
@@ -202,7 +202,7 @@ def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties
     """Ask for confirmation if `properties` would drop the siblings of a bucket that may hold data. Raises `Exit` on a
     no."""
     wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
-    if wanted == FOLLOW and bucket is not None:
+    if wanted == USE_DEFAULT and bucket is not None:
         wanted = link.document("KV.DEFAULTS")["conflicts"]
     if (
         wanted not in ("lww", "none")
@@ -232,7 +232,7 @@ def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dic
         except CallerError as error:
             if code_of(error) is not ReplyCode.PLAN_IN_PROGRESS or not patient:
                 raise
-            others = link.question("KV.TRANSFERS")
+            others = link.ask_any_member("KV.TRANSFERS")
             if others["plan"] is None:
                 raise
             click.echo(f"{plan_text(others)}; waiting for it to finish", err=True)

@@ -89,7 +89,7 @@ def load_command(
     """
     name, began = bucket_bytes(bucket), time.monotonic()
 
-    async def load(staged: int, opener: _Opener) -> int:
+    async def load(staged: int, opener: _FileOpener) -> int:
         patience = RetryWindow(patience_s)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
             sink, blocks = BucketSink(access, name, staged), LoadBlocks(access, name, staged, patience)
@@ -102,14 +102,14 @@ def load_command(
 
     table = TableTarget(name, cluster) if name.startswith(BUCKET_PREFIX) else None
     with ExitStack() as pipes, staged_replacement(name, cluster, force) as staged:
-        rows = asyncio.run(load(staged, _Opener(table, key_field, layout, pipes)))
+        rows = asyncio.run(load(staged, _FileOpener(table, key_field, layout, pipes)))
         renew_streams([name], cluster, staged)
     document = {"bucket": bucket, "rows": rows, "generation": staged, "seconds": round(time.monotonic() - began, 1)}
     show_document(document, as_json, lambda shown: click.echo(_SUMMARY_TEXT.format(**shown)))
 
 
 @dataclass
-class _Opener:
+class _FileOpener:
     """Opens each file twice, to store it and to verify it. A pipe is copied to a temporary file, which stays open."""
 
     table: TableTarget | None
@@ -145,7 +145,7 @@ class _Loader:
     blocks: LoadBlocks
     patience: RetryWindow
     concurrency: int
-    opener: _Opener
+    opener: _FileOpener
 
     async def store(self, file: Path) -> int:
         """Store the rows of `file`, and return their number. Raises `CallerError` if any row cannot be stored."""

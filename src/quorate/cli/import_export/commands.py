@@ -32,8 +32,8 @@ from quorate.cli.import_export.exporter import (
     WholeExport,
     can_split_transactions,
     is_stream,
+    open_output,
     spool_lines,
-    written,
 )
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import (
@@ -271,7 +271,7 @@ def export_command(
     name, patience = bucket_bytes(bucket), RetryWindow(patience_s)
     file = None if isinstance(file, Path) and names_stdout(file) else file
     local = upload_on_exit(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
-    with local as path, written(path) as out:
+    with local as path, open_output(path) as out:
         count = asyncio.run(_export(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with cluster.link() as link:

@@ -54,7 +54,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     first = readings[0][0]
     if key_field in first.columns and first.delimiter == "," and not skipped:
         return _finished(first, key_field, layout)
-    found = [header for rows in readings if (header := _header_among(rows, key_field))]
+    found = [header for rows in readings if (header := _choose_header(rows, key_field))]
     if not found:
         names = max((rows[0].columns for rows in readings if rows), key=len)
         raise CallerError(
@@ -81,7 +81,7 @@ def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
         return
 
 
-def _header_among(rows: list[Header], key_field: str) -> Header | None:
+def _choose_header(rows: list[Header], key_field: str) -> Header | None:
     """Return the row that names the key column. Rows before it must be shorter, as titles are, or it may be data."""
     widest = 0
     for row in rows:

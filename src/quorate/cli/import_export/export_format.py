@@ -175,7 +175,7 @@ def _value_of(line: _Line) -> Value:
     return Value(data, line.content_type, expires_ms, line.members_before, line.bucket_ttl and bool(expires_ms))
 
 
-def halves(value: Value) -> tuple[Value, Value] | None:
+def split_in_two(value: Value) -> tuple[Value, Value] | None:
     """Split the collection in `value` into two parts. Return None if it has only one member, or is invalid.
 
     Its JSON can have six times the size of its members, and so be too large for one put.

@@ -235,7 +235,7 @@ def is_stream(path: Path | None) -> bool:
 
 
 @contextlib.contextmanager
-def written(path: Path | None) -> Iterator[BinaryIO]:
+def open_output(path: Path | None) -> Iterator[BinaryIO]:
     """Yield a stream, or a private temporary file that is renamed to `path` at the end. Raises `CallerError`."""
     try:
         if path is None:

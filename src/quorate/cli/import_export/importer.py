@@ -29,7 +29,7 @@ from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export.bulk_client import BucketSink
-from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, halves
+from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, split_in_two
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.record import Context
@@ -168,7 +168,7 @@ class Importer:
                     parts.insert(0, row)
                     continue
                 result = await _put_or_reject(self._put_first, row, rejected)
-                begun = self._begun_by(row, result)
+                begun = self._first_part_of(row, result)
                 last_begun = last_begun or begun
                 if not isinstance(result, CallerError):
                     first = begun
@@ -176,7 +176,7 @@ class Importer:
                 rejected += [_rejected(part, _AFTER_REJECTED) for part in parts]
                 parts = []
             # If the file was split and lacks the first part, the later parts continue what the key already holds.
-            self._first_parts[key] = first or self._begun_by(rows[0])
+            self._first_parts[key] = first or self._first_part_of(rows[0])
             for part in parts:
                 if isinstance(await _put_or_reject(self._put_later_part, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
@@ -184,7 +184,7 @@ class Importer:
                 # The next batch must continue the key's last row, even if an earlier one was stored instead.
                 self._first_parts[key] = last_begun
 
-    def _begun_by(self, row: Row, result: str | Exception = "") -> FirstPart:
+    def _first_part_of(self, row: Row, result: str | Exception = "") -> FirstPart:
         """Describe `row` as the first part of a collection. `result` is its put's context, or the error that rejected
         it."""
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
@@ -192,7 +192,7 @@ class Importer:
 
     async def _put_first(self, row: Row) -> str:
         if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPES):
-            context = await self._put_part(row, self._begun_by(row))
+            context = await self._put_part(row, self._first_part_of(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)
             return _FIELDS_EXPIRED if has_ended else context
         await self._put(row)
@@ -220,21 +220,21 @@ class Importer:
                 # Send no expiry with this part, so that the key keeps its current one.
                 value = replace(value, expires_ms=None)
         context = first.context if value.members_before else None
-        return await self._put_divided(row, value, context)
+        return await self._put_in_halves(row, value, context)
 
-    async def _put_divided(self, row: Row, value: Value, context: str | None) -> str:
+    async def _put_in_halves(self, row: Row, value: Value, context: str | None) -> str:
         """Put a collection or one of its parts, split into halves if it is too large. Return the first half's
         context."""
-        divided = halves(value) if len(value.data) > VALUE_BYTES_MAX_DEFAULT else None
+        divided = split_in_two(value) if len(value.data) > VALUE_BYTES_MAX_DEFAULT else None
         if divided is None:
             try:
                 return await self._put_value(row, value, operation_id(self.journal.progress.run, row.line), context)
             # The node may refuse the size, because its limit can be lower than the default.
             except CallerError as error:
-                if code_of(error) is not ReplyCode.VALUE_TOO_LARGE or (divided := halves(value)) is None:
+                if code_of(error) is not ReplyCode.VALUE_TOO_LARGE or (divided := split_in_two(value)) is None:
                     raise
-        after = await self._put_divided(row, divided[0], context)
-        await self._put_divided(row, divided[1], after if context is None else context)
+        after = await self._put_in_halves(row, divided[0], context)
+        await self._put_in_halves(row, divided[1], after if context is None else context)
         return after
 
     async def _put(self, row: Row) -> None:
@@ -248,7 +248,7 @@ class Importer:
                 continue
             after = await self._put_value(row, value, operation_id(progress.run, row.line, index), context)
             if context is not None:
-                context = later_than(after)
+                context = time_after(after)
             if value.expires_ms is None and self._ttl_ms:
                 may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
 
@@ -301,7 +301,7 @@ def _rejected(row: Row, reason: str) -> Rejected:
     return Rejected(row.line, reason, row.values[0].data[:200].decode("utf-8", "replace"))
 
 
-def later_than(context: str) -> str:
+def time_after(context: str) -> str:
     """Return a context that covers no value, but gives a put a later timestamp than all values that `context`
     covers."""
     seen = decode_context(context)

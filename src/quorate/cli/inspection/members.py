@@ -108,14 +108,14 @@ def print_ring(ring: dict[str, Any]) -> None:
         tokens = owned[1][number]
         fair = partitions * weights[1].get(number, 0) / max(1, total[member.get("region", "")])
         of_fair = f"{tokens / fair:.1%}" if fair else None
-        shares = _changed(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
-        weight = _changed(weights[0].get(number), weights[1].get(number))
+        shares = _before_and_after(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
+        weight = _before_and_after(weights[0].get(number), weights[1].get(number))
         rows.append((member["name"], *regions.cell(member, region), *shares, weight, *_cells(member, _RING_COLUMNS)))
     titles = ("node", *region, "partitions", "share", "of its fair share", "weight", *_RING_COLUMNS)
     show_table(titles, rows, by_importance=True)
 
 
-def _changed(before: int | None, after: int | None) -> str:
+def _before_and_after(before: int | None, after: int | None) -> str:
     """Format one figure, or "before → after" if they differ. None means that the node is not a member at that time."""
     if before == after:
         return str(after)

@@ -51,7 +51,7 @@ def problems_of(document: Document) -> list[str]:
         lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
     regions = small_regions(document) + regions_behind(document)
-    return lines + others + _failing_tasks(reports) + regions + _backlog(reports) + _awaited(document)
+    return lines + others + _failing_tasks(reports) + regions + _backlog(reports) + _tombstone_delay_lines(document)
 
 
 def backup_age_s(document: Document) -> float | None:
@@ -109,7 +109,7 @@ def _backlog(reports: dict[str, Document]) -> list[str]:
     return [f"About {total:,} deleted or expired keys are overdue for removal on {names_text(list(backlogs))}."]
 
 
-def _awaited(document: Document) -> list[str]:
+def _tombstone_delay_lines(document: Document) -> list[str]:
     """Return lines that explain which nodes delay the removal of tombstones, and what to do if they are gone for
     good."""
     reports = [member["report"] for member in document["members"]]

@@ -200,12 +200,12 @@ def status_row(
     return [
         name,
         _state(reports),
-        _seen_as([opinions.get(member["name"]) for member in members]),
+        _worst_state_text([opinions.get(member["name"]) for member in members]),
         f"{min(free):.0%}" if free else "–",
         str(sum(hints)) if hints else "–",
         "–" if gets is None or puts is None else str(gets[1] + puts[1]),
-        _slowest(reports, "get"),
-        _slowest(reports, "put"),
+        _slowest_latency_text(reports, "get"),
+        _slowest_latency_text(reports, "put"),
         f"{sum(member['tokens'] for member in members) / partitions:.1%}",
         "–" if gets is None else str(gets[0]),
         "–" if puts is None else str(puts[0]),
@@ -226,7 +226,7 @@ def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
     return done, sum(sum(found.values()) for found in results) - done
 
 
-def _slowest(reports: list[Document], kind: str) -> str:
+def _slowest_latency_text(reports: list[Document], kind: str) -> str:
     """Format the highest 99th-percentile latency of this `kind` of request in `reports`."""
     found = [latency[kind]["p99"] for latency in _reported_values(reports, "latency_ms")]
     return f"{max(known):.3g}" if (known := [each for each in found if each is not None]) else "–"
@@ -246,7 +246,7 @@ def _state(reports: list[Document]) -> Text:
     return coloured_state(other[0]) + f" ({up} of {len(reports)} up)"
 
 
-def _seen_as(opinions: list[Document | None]) -> Text:
+def _worst_state_text(opinions: list[Document | None]) -> Text:
     """Format the worst state and the highest latency that the answering node has observed for these nodes."""
     others = [opinion for opinion in opinions if opinion is not None]
     itself = ["itself"] if len(others) < len(opinions) else []

@@ -183,7 +183,7 @@ def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, 
         check_answerable(yes, as_json)
     with ClusterLink(*cluster) as link:
         if plan_only:
-            plan = link.question("KV.PLAN", json.dumps(change))
+            plan = link.ask_any_member("KV.PLAN", json.dumps(change))
             show_document(plan, as_json, lambda shown: print_plan(shown, summary_text(change, shown)))
             return OK
         link.learn_members()
@@ -214,7 +214,7 @@ def _removal(
 
 
 def _wait_for_others(link: ClusterLink) -> None:
-    while (document := link.question("KV.TRANSFERS"))["plan"] is not None:
+    while (document := link.ask_any_member("KV.TRANSFERS"))["plan"] is not None:
         click.echo(f"{plan_text(document)}; waiting for it to finish", err=True)
         watch_plan(link, document)
 
@@ -228,7 +228,7 @@ def _begin(
     """
     plan: dict[str, Any] = {}
     try:
-        plan = link.question("KV.PLAN", json.dumps(change))
+        plan = link.ask_any_member("KV.PLAN", json.dumps(change))
         if plan.get("blocked"):
             click.echo(f"nothing was changed. {'; '.join(plan['blocked'])}", err=True)
             raise click.exceptions.Exit(ERROR)
@@ -236,7 +236,7 @@ def _begin(
             print_plan(plan, summary_text(change, plan))
         if not yes:
             confirm("Begin it?")
-        return plan, link.question("KV.COMMIT", plan["id"], json.dumps(change), write=True)
+        return plan, link.ask_any_member("KV.COMMIT", plan["id"], json.dumps(change), write=True)
     except CallerError:
         now = _change_since(link, plan)
         if now is None:
@@ -247,7 +247,7 @@ def _begin(
         if not plan:
             raise
         try:
-            now = link.question("KV.TRANSFERS")
+            now = link.ask_any_member("KV.TRANSFERS")
         except Unavailable:
             raise error from None  # Only the outcome of the commit matters, not which node reports it.
         if now["plan"] != plan["id"] and now["ring_version"] <= plan["ring_version"]:
@@ -262,7 +262,7 @@ def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | N
     """
     give_up_at = time.monotonic() + (CHANGE_SEEN_WITHIN_S if plan else 0.0)
     while True:
-        now: dict[str, Any] = link.question("KV.TRANSFERS")
+        now: dict[str, Any] = link.ask_any_member("KV.TRANSFERS")
         if now["plan"] is not None or (plan and now["ring_version"] > plan["ring_version"]):
             return now
         if time.monotonic() >= give_up_at:

@@ -82,7 +82,7 @@ class AttachedCluster(Supervisor):
     async def _answer(self, order: Order) -> Reply:
         try:
             async with asyncio.timeout(ORDER_TIMEOUT_S):
-                await self._carry_out(order)
+                await self._run_order(order)
                 await self._settle()
         except TimeoutError:
             states = ", ".join(f"{name} is {state_of(child)}" for name, child in self._children.items())
@@ -92,7 +92,7 @@ class AttachedCluster(Supervisor):
         nodes = {name: LocalAddresses(one.client_address, one.http_address) for name, one in self._members.items()}
         return Reply(order.id, nodes, self._plan.cluster.password)
 
-    async def _carry_out(self, order: Order) -> None:
+    async def _run_order(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
         if order.do in ("kill", "restart", "partition"):
             # A bucket's new r and w may not have reached all nodes yet, and a fault would leave the old ones in force.
@@ -123,7 +123,7 @@ class AttachedCluster(Supervisor):
         self._cut_off = frozenset()
         erase_nodes(self._plan)
         write_cluster_file(self._plan.cluster_path, self._plan.cluster)
-        await self._carry_out(Order(0, "start"))
+        await self._run_order(Order(0, "start"))
 
     async def _kill_nodes(self, names: Iterable[str]) -> None:
         children = [self._children[name] for name in names if name in self._children]

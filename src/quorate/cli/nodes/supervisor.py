@@ -95,7 +95,7 @@ class Supervisor:
         self._changed = asyncio.Event()
         self._stop_requests = 0
         self._group: asyncio.TaskGroup
-        self._control = Control(self._children, self._start_again, lambda text: self._print_notice(text, "yellow"))
+        self._control = Control(self._children, self._restart_child, lambda text: self._print_notice(text, "yellow"))
 
     async def run(self) -> int:
         """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
@@ -153,7 +153,7 @@ class Supervisor:
     async def _start(self, spec: NodeSpec) -> None:
         process = await self._spawn([*spec.command, *(["--supervised"] if self.controlled else [])])
         child = self._children[spec.name] = Child(spec, process, self._prefix(spec))
-        self._group.create_task(self._follow(child))
+        self._group.create_task(self._relay_output(child))
 
     async def _spawn(self, command: list[str]) -> asyncio.subprocess.Process | ForkedNode:
         return await asyncio.create_subprocess_exec(
@@ -172,11 +172,11 @@ class Supervisor:
         colour = _COLOURS[self.specs.index(spec) % len(_COLOURS)]
         return (click.style(f"{spec.name} │", fg=colour) if _uses_colour() else f"{spec.name} │") + " "
 
-    async def _start_again(self, name: str) -> None:
+    async def _restart_child(self, name: str) -> None:
         if not self._stop_requests:
             await self._start(self._children[name].spec)
 
-    async def _follow(self, child: Child) -> None:
+    async def _relay_output(self, child: Child) -> None:
         """Relay a node's output until it ends."""
         assert child.process.stdout is not None
         assert child.process.stderr is not None

@@ -44,14 +44,14 @@ def strip_common_domain(document: Any) -> tuple[Any, list[str]]:
     found: dict[str, set[str]] = {field: set() for field in _FIELDS}
     for field, text in _texts(document):
         found[field].add(text.rpartition(":")[0] if field.endswith("_address") else text)
-    ends = sorted({end for names in found.values() if (end := common_end(names))}, key=len, reverse=True)
+    ends = sorted({end for names in found.values() if (end := common_domain(names))}, key=len, reverse=True)
     if not ends:
         return document, []
     pattern = re.compile(rf"(?<=[\w-])(?:{'|'.join(map(re.escape, ends))})(?![\w-])")
     return _strip_pattern(document, pattern), ends
 
 
-def common_end(names: Iterable[str]) -> str:
+def common_domain(names: Iterable[str]) -> str:
     """The domain that these host names share, with its dot. Empty if there is none, or if they are IP addresses."""
     labels = [name.split(".") for name in names]
     shared = 0

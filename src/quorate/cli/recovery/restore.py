@@ -290,7 +290,7 @@ class _Restore:
             try:
                 asyncio.run(loader.run(self.cluster))
             except (Unavailable, KeyboardInterrupt):
-                progress = f"{loader.outcomes['restored']} keys were restored. {self._how_to_continue()}"
+                progress = f"{loader.outcomes['restored']} keys were restored. {self._resume_advice()}"
                 click.echo("nothing was replaced" if staged else progress, err=True)
                 raise
         if self.source and not (loader.count or loader.too_large or self.left_out.keys):
@@ -300,7 +300,7 @@ class _Restore:
     def _no_keys(self) -> NotFound:
         return NotFound(f"backup {self.backup.id} has no keys in bucket {self.source.decode(errors='replace')}")
 
-    def _how_to_continue(self) -> str:
+    def _resume_advice(self) -> str:
         if self.merge:  # Do not suggest --hold-writes here: it would also load the buckets that this merge left out.
             return "To continue, run the same command again"
         return "To finish the restore, run the same command with --replace"

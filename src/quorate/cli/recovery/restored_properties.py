@@ -53,15 +53,15 @@ def restore_properties(
     reported and skipped. If the restore `replaces` the keys, it returns the settings for `set_after_swap`, and raises
     `CallerError` before any change if the current keys would be converted.
     """
-    defaults = link.question("KV.DEFAULTS")
+    defaults = link.ask_any_member("KV.DEFAULTS")
     wanted = {DEFAULTS: table.defaults, **table.buckets}
     if source:
-        wanted = {target: _effective(table, source, defaults) if empty else table.settings(source)}
+        wanted = {target: _effective_settings(table, source, defaults) if empty else table.settings(source)}
     elif empty:
-        wanted[DEFAULTS] = _effective(table, DEFAULTS, defaults)
-    elif _effective(replace(table, buckets={}), b"any", defaults) != NOTHING_SET:
-        wanted.update({bucket: _effective(table, bucket, defaults) for bucket in new})
-    present = link.question("KV.BUCKETS")
+        wanted[DEFAULTS] = _effective_settings(table, DEFAULTS, defaults)
+    elif _effective_settings(replace(table, buckets={}), b"any", defaults) != NOTHING_SET:
+        wanted.update({bucket: _effective_settings(table, bucket, defaults) for bucket in new})
+    present = link.ask_any_member("KV.BUCKETS")
     if not empty:
         present[""] = defaults
     unset = {bucket: one for bucket, one in wanted.items() if bucket.decode(errors="replace") not in present}
@@ -111,7 +111,7 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster:
             with ClusterLink(*cluster) as link:
                 if applies:
                     changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
-                elif not link.question("KV.BUCKET", target or bucket).get("read_only"):
+                elif not link.ask_any_member("KV.BUCKET", target or bucket).get("read_only"):
                     click.echo(f"bucket {printable(target or bucket)}: read_only=true was not set", err=True)
 
 
@@ -121,7 +121,7 @@ def _affects_keys(settings: BucketSettings, present: Mapping[str, Any]) -> bool:
     return any(getattr(settings, name) not in (None, present[name]) for name in ("conflicts", "ttl"))
 
 
-def _effective(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
+def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str, Any]) -> BucketSettings:
     """The settings that give `bucket` the properties it had, in a cluster with these `defaults`."""
     settings, had = table.settings(bucket), table.properties(bucket)
     names = [name for name in _OTHER_PROPERTIES if getattr(had, name) != defaults[name]]
@@ -157,7 +157,7 @@ def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLin
         try:
             document = changed(link, [*command, *texts], patient=True)
             if "becomes" in document:
-                watch_plan(link, link.question("KV.TRANSFERS"))
+                watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
             if report:
                 click.echo(f"{printable(title)}: {' '.join(texts)} was set, as in the backup", err=True)
         except CallerError as error:

@@ -27,7 +27,7 @@ from quorate.base.limits import (
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.opening import open_connection
 from quorate.client.connections.streams import CLOSED, LONG_ITERATION_MS, StreamNode, Traffic, now_ms
-from quorate.client.policy.housekeeping import Timetable, learn_ring
+from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
@@ -48,8 +48,8 @@ class Session:
         self._password = password
         self._tls = tls
         self._budget = RetryBudget()
-        self._attention = asyncio.Event()
-        self._timetable = Timetable(now_ms())
+        self._housekeeping_wake_up = asyncio.Event()
+        self._schedule = HousekeepingSchedule(now_ms())
         self._housekeeper: asyncio.Task[None] | None = None
         self._cancelled_write_nodes: dict[int, StreamNode] = {}
         """For each slot, the node that still has a write whose caller was cancelled.
@@ -58,7 +58,7 @@ class Session:
         """
 
     def wake_housekeeping(self) -> None:
-        self._attention.set()
+        self._housekeeping_wake_up.set()
         if self._housekeeper is None or self._housekeeper.done():
             self._housekeeper = self.traffic.loop.create_task(self._run_housekeeping())
 
@@ -102,8 +102,8 @@ class Session:
         else:
             payload = command.payload(attempt_ms, started_ms, node.distance_ms)
             answer = connection.send(payload, attempt_ms, started_ms)
-            if connection.held_up(started_ms) and len(node.connections) < CONNECTIONS_PER_NODE:
-                self._grow(node, started_ms)
+            if connection.is_delayed(started_ms) and len(node.connections) < CONNECTIONS_PER_NODE:
+                self._open_another_connection(node, started_ms)
             try:
                 reply = await answer
             except asyncio.CancelledError:
@@ -128,7 +128,7 @@ class Session:
         """Wait for room among the requests in flight, before the call's time limit starts. Raises an error if none
         comes."""
         joined_ms = now_ms()
-        reason = await self.traffic.room(total_ms, retry=False)
+        reason = await self.traffic.wait_for_room(total_ms, retry=False)
         now = now_ms()
         command.waited_ms += now - joined_ms
         if reason or self.closed:
@@ -191,12 +191,12 @@ class Session:
                 attempt_ms = max(1.0, min(attempt_ms, deadline_ms - now))
                 return await connection.send(command.payload(attempt_ms, now, node.distance_ms), attempt_ms, now)
             else:
-                reason = await self.traffic.room(deadline_ms - now)
+                reason = await self.traffic.wait_for_room(deadline_ms - now)
                 if reason:
                     return AttemptFailure(FailureKind.NO_ROOM, reason)
         return AttemptFailure(FailureKind.NOT_SENT, CLOSED)
 
-    def _grow(self, node: StreamNode, now: float) -> None:
+    def _open_another_connection(self, node: StreamNode, now: float) -> None:
         """Start opening one more connection to `node`, at most once a second."""
         if node.opening is None and now >= node.grow_at_ms:
             node.grow_at_ms = now + 1_000
@@ -247,16 +247,16 @@ class Session:
         """Poll for newer rings, probe suspected nodes and decay latency estimates, until the client is closed."""
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._timetable.wait_ms(self.router, now_ms()) / 1000):
-                    await self._attention.wait()
-            self._attention.clear()
+                async with asyncio.timeout(self._schedule.wait_ms(self.router, now_ms()) / 1000):
+                    await self._housekeeping_wake_up.wait()
+            self._housekeeping_wake_up.clear()
             now = now_ms()
             self.traffic.check(now)
-            self.router.fade(now)
+            self.router.decay_latencies(now)
             self.router.settle()
             # Ignore exceptions: one from a signal handler has already stopped the event loop, and must not do so again.
             await asyncio.gather(*(self._probe(node) for node in self.router.due_probes(now)), return_exceptions=True)
-            if self._timetable.poll_is_due(self.router, now):
+            if self._schedule.poll_is_due(self.router, now):
                 with contextlib.suppress(QuorateError):
                     await self.learn_ring(PROBE_TIMEOUT_MS)
 

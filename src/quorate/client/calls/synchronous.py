@@ -29,7 +29,7 @@ from quorate.base.limits import LOGIN_PATIENCE_MS, PROBE_TIMEOUT_MS, TLS_PATIENC
 from quorate.client.calls.pipelines import Call, run_round
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.sockets import SocketNode, now_ms
-from quorate.client.policy.housekeeping import Timetable, learn_ring
+from quorate.client.policy.housekeeping import HousekeepingSchedule, learn_ring
 from quorate.client.policy.pauses import Pauses
 from quorate.client.policy.retries import Operation, RetryBudget
 from quorate.client.policy.routing import Router
@@ -53,8 +53,8 @@ class Session:
         self._seeds = seeds
         self._password = password
         self._tls = tls
-        self._timetable = Timetable(now_ms())
-        self._attention: SimpleQueue[None] = queue.SimpleQueue()
+        self._schedule = HousekeepingSchedule(now_ms())
+        self._housekeeping_wake_up: SimpleQueue[None] = queue.SimpleQueue()
         self._housekeeper: threading.Thread | None = None
 
     def handshake(self) -> Handshake:
@@ -62,11 +62,14 @@ class Session:
         return Handshake(self._password, self.router.cluster_id, self._tls)
 
     def wake_housekeeping(self) -> None:
-        if self._attention.empty():
-            self._attention.put(None)
+        if self._housekeeping_wake_up.empty():
+            self._housekeeping_wake_up.put(None)
         if self._housekeeper is None or not self._housekeeper.is_alive():
             self._housekeeper = threading.Thread(
-                target=_run_housekeeping, args=(weakref.ref(self), self._attention), name="quorate-client", daemon=True
+                target=_run_housekeeping,
+                args=(weakref.ref(self), self._housekeeping_wake_up),
+                name="quorate-client",
+                daemon=True,
             )
             # No thread can start while the interpreter shuts down, and calls work without housekeeping.
             with contextlib.suppress(RuntimeError):
@@ -75,7 +78,7 @@ class Session:
     def do_housekeeping(self) -> float:
         """Do the housekeeping that is due, such as polls and probes. Return the seconds until more may be due."""
         now = now_ms()
-        self.router.fade(now)
+        self.router.decay_latencies(now)
         self.router.settle()
         for node in self.router.due_probes(now):
             command = commands.ping_command()
@@ -83,10 +86,10 @@ class Session:
                 node.on_probe_reply()
             self._poll(now_ms())
         self._poll(now)
-        return self._timetable.wait_ms(self.router, now_ms()) / 1000
+        return self._schedule.wait_ms(self.router, now_ms()) / 1000
 
     def _poll(self, now: float) -> None:
-        if self._timetable.poll_is_due(self.router, now):
+        if self._schedule.poll_is_due(self.router, now):
             with contextlib.suppress(QuorateError):
                 self.learn_ring(PROBE_TIMEOUT_MS)
 
@@ -178,14 +181,14 @@ class Session:
 
     def close(self) -> None:
         self.closed = True
-        self._attention.put(None)
+        self._housekeeping_wake_up.put(None)
         for node in self.router.all_nodes():
             node.close()
 
-    def disown(self) -> None:
+    def close_inherited(self) -> None:
         """Close the sockets that this forked child has inherited, without disturbing the parent's connections."""
         for node in self.router.all_nodes():
-            node.disown()
+            node.close_inherited()
 
 
 class SyncCalls:
@@ -292,7 +295,7 @@ class SyncCalls:
             if not session.closed:
                 session.wake_housekeeping()
             self._session = session
-            inherited.disown()
+            inherited.close_inherited()
         return session
 
 

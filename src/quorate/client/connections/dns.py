@@ -24,7 +24,7 @@ def addresses_of(host: str | bytes, port: int, flags: int = 0) -> list[Address]:
     return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
 
 
-def numeric(host: str, port: int) -> list[Address]:
+def literal_address(host: str, port: int) -> list[Address]:
     """Return the address of `host` without a lookup if it is an IP address, or an empty list if it is a name."""
     try:
         # Pass the host as bytes. As text, it would make Python import its codec for international names.

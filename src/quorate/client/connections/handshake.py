@@ -49,7 +49,7 @@ class Handshake(msgspec.Struct, frozen=True):
         """True if this is the first login, which must be preceded by `ping_command`, and gets more time."""
         return self.password is not None and self.cluster_id is None
 
-    def objection_to_ping(self, reply: Reply) -> AttemptFailure | None:
+    def check_ping_reply(self, reply: Reply) -> AttemptFailure | None:
         """Return the failure that the reply to PING shows, or None. A request for the password counts as success."""
         command = ping_command()
         if command.accepts(reply) or (failure := failure_of(command, reply)).kind is FailureKind.DENIED:
@@ -62,7 +62,7 @@ class Handshake(msgspec.Struct, frozen=True):
             return [cluster_command()]
         return [read_command("AUTH", *map(str.encode, login_arguments(self.password))), cluster_command()]
 
-    def objection(self, replies: Sequence[Reply]) -> AttemptFailure | None:
+    def check_replies(self, replies: Sequence[Reply]) -> AttemptFailure | None:
         """Check the `replies` to `commands`. Return None if the connection is usable, or else the failure.
 
         The replies may end with an `AttemptFailure`. A refused password gives `DENIED`. Before the ring is known,

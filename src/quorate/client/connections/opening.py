@@ -14,7 +14,7 @@ from ssl import SSLContext
 from typing import Any, cast
 
 from quorate.base.limits import NODE_SILENT_AFTER_MS
-from quorate.client.connections.dns import Address, look_up, numeric, share_ms
+from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.connections.streams import Connection, StreamNode, Traffic, now_ms
 from quorate.client.wire.commands import ping_command
@@ -37,14 +37,14 @@ async def open_connection(
     try:
         async with asyncio.timeout(timeout_ms / 1000) as limit:
             connection, way_ms = await _connect(node, traffic, handshake.tls, now_ms() + timeout_ms, made)
-            node.farther(way_ms, not node.connections)
+            node.record_distance(way_ms, not node.connections)
             needed_s = traffic.loop.time() + node.connect_ms(0) / 1000
             limit.reschedule(max(limit.when() or 0, needed_s))
             if handshake.first_login:
                 began_ms = now_ms()
                 reply = await connection.send(ping_command().head, timeout_ms, began_ms)
-                node.farther(now_ms() - began_ms, not node.connections)
-                if (objection := handshake.objection_to_ping(reply)) is not None:
+                node.record_distance(now_ms() - began_ms, not node.connections)
+                if (objection := handshake.check_ping_reply(reply)) is not None:
                     return objection
             if (objection := await _run_handshake(connection, handshake, timeout_ms, way_ms)) is not None:
                 return objection
@@ -77,7 +77,7 @@ async def _run_handshake(
         answers = [
             connection.send(command.payload(timeout_ms, now), timeout_ms, now) for command in handshake.commands()
         ]
-        objection = handshake.objection([await answer for answer in answers])
+        objection = handshake.check_replies([await answer for answer in answers])
         node.handshake_ended(objection, now_ms())
         if objection is not None:
             return objection
@@ -86,7 +86,7 @@ async def _run_handshake(
             break
     # Measure the distance only without a password, because checking one takes longer than a round trip.
     if handshake.password is None:
-        node.farther(took_ms, not node.connections)
+        node.record_distance(took_ms, not node.connections)
     return None
 
 
@@ -98,7 +98,7 @@ async def _connect(
     Every connection that was tried is added to `made`.
     """
     loop = traffic.loop
-    addresses = numeric(node.host, node.port)
+    addresses = literal_address(node.host, node.port)
     if not addresses:
         answer: asyncio.Future[list[Address] | Exception] = loop.create_future()
 

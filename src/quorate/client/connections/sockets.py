@@ -32,7 +32,7 @@ from quorate.base.limits import (
     REPLY_BYTES_MAX,
     SOCKETS_PER_NODE_MAX,
 )
-from quorate.client.connections.dns import Address, look_up, numeric, share_ms
+from quorate.client.connections.dns import Address, literal_address, look_up, share_ms
 from quorate.client.connections.handshake import Handshake
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
@@ -257,7 +257,7 @@ class SocketNode(Node):
         while not self._unfinished_handshakes.empty():
             self._drop(self._unfinished_handshakes.get())
 
-    def disown(self) -> None:
+    def close_inherited(self) -> None:
         """Close the sockets that a forked child has inherited. The parent's copies keep the connections open."""
         for inherited in list(self._sockets):
             inherited.close()
@@ -327,17 +327,17 @@ class SocketNode(Node):
         if handshake.first_login:
             now = now_ms()
             reply = connection.exchange(ping_command().head, max(1.0, deadline_ms - now))
-            if (objection := handshake.objection_to_ping(reply)) is not None:
+            if (objection := handshake.check_ping_reply(reply)) is not None:
                 return objection
             self.heard_ms = now_ms()
-            self.farther(self.heard_ms - now, len(self._sockets) == 1)
+            self.record_distance(self.heard_ms - now, len(self._sockets) == 1)
             deadline_ms = self.heard_ms + LOGIN_PATIENCE_MS
         took_ms = inf
         for _ in range(2):
             now = now_ms()
             remaining_ms = max(1.0, deadline_ms - now)
             payload = b"".join(command.payload(remaining_ms, now) for command in commands)
-            objection = handshake.objection(connection.exchange_all(payload, len(commands), remaining_ms))
+            objection = handshake.check_replies(connection.exchange_all(payload, len(commands), remaining_ms))
             self.handshake_ended(objection, now_ms())
             if objection is not None:
                 return objection
@@ -346,7 +346,7 @@ class SocketNode(Node):
                 break
         # Measure the distance only without a password, because checking one takes longer than a round trip.
         if handshake.password is None:
-            self.farther(took_ms, len(self._sockets) == 1)
+            self.record_distance(took_ms, len(self._sockets) == 1)
         return None
 
     def _encrypt(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
@@ -383,7 +383,7 @@ class SocketNode(Node):
 
     def _connect(self, deadline_ms: float) -> socket.socket:
         """Resolve the node's name, and return a socket that is connected to one of its addresses."""
-        addresses = numeric(self.host, self.port)
+        addresses = literal_address(self.host, self.port)
         if not addresses:
             answers: SimpleQueue[list[Address] | Exception] = queue.SimpleQueue()
             look_up(self.host, self.port, answers.put)
@@ -399,7 +399,7 @@ class SocketNode(Node):
                 connecting.settimeout(max(1.0, share_ms(deadline_ms - began_ms, len(addresses) - number)) / 1000)
                 connecting.connect(address)
                 self._network_round_trip_ms = now_ms() - began_ms
-                self.farther(self._network_round_trip_ms, len(self._sockets) == 1)
+                self.record_distance(self._network_round_trip_ms, len(self._sockets) == 1)
                 connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 return connecting
             except BaseException as error:

@@ -50,7 +50,7 @@ def now_ms() -> float:
     return monotonic() * 1000.0
 
 
-class Waiting:
+class QueuedCall:
     """A queued call. Its future resolves to "" when the call may proceed, or to the reason why it has failed."""
 
     __slots__ = ("admission", "patience_ms", "since_ms", "until_ms")
@@ -75,7 +75,7 @@ class CallQueue:
     """
 
     def __init__(self) -> None:
-        self.calls: deque[Waiting] = deque()
+        self.calls: deque[QueuedCall] = deque()
         self.moved_ms = 0.0
         """When the queue last moved: a call was admitted, or the event loop was too busy to admit one."""
         self._earliest_timeout_ms = inf
@@ -86,7 +86,7 @@ class CallQueue:
         if len(self.calls) >= CALLS_WAITING_MAX:
             admission.set_result(FULL)
             return
-        waiting = Waiting(admission, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
+        waiting = QueuedCall(admission, now_ms, patience_ms, now_ms + (patience_ms if retry else CALL_WAITING_MAX_MS))
         if retry:
             self.calls.appendleft(waiting)
         else:
@@ -105,7 +105,7 @@ class CallQueue:
         """Fail the calls that have waited too long."""
         if now_ms < self._earliest_timeout_ms:
             return
-        left: deque[Waiting] = deque()
+        left: deque[QueuedCall] = deque()
         self._earliest_timeout_ms = inf
         for waiting in self.calls:
             gives_up_ms = waiting.timeout_at_ms(self.moved_ms)
@@ -171,7 +171,7 @@ class Traffic:
         """Unregister this object, after all its connections have been closed."""
         _traffics.pop(self, None)
 
-    async def room(self, timeout_ms: float, retry: bool = True) -> str:
+    async def wait_for_room(self, timeout_ms: float, retry: bool = True) -> str:
         """Wait in the queue until another request may be sent. Return "" then, or the reason why the wait has
         failed."""
         admission: asyncio.Future[str] = self.loop.create_future()
@@ -297,7 +297,7 @@ class StreamNode(Node):
         best: Connection | None = None
         for connection in self.connections:
             if not connection.blocked and len(connection.pending) < CALLS_IN_FLIGHT_MAX:
-                if not connection.held_up(now):
+                if not connection.is_delayed(now):
                     return connection
                 if best is None or len(connection.pending) < len(best.pending):
                     best = connection
@@ -360,7 +360,7 @@ class Connection:
             self._on_interrupt()
             raise
 
-    def held_up(self, now: float) -> bool:
+    def is_delayed(self, now: float) -> bool:
         """True if the oldest request here has waited so long that a new one should use another connection."""
         return bool(self.pending) and now - self.pending[0][1] - self.node.distance_ms > HELD_UP_AFTER_MS
 

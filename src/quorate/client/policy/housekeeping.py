@@ -27,7 +27,7 @@ _FADE_CHECK_INTERVAL_MS: Final = 1_000
 _NOT_QUORATE = re.compile("unknown command", re.IGNORECASE)
 
 
-class Timetable:
+class HousekeepingSchedule:
     """Schedules the next ring poll, probe and decay of latencies. Times are monotonic milliseconds."""
 
     def __init__(self, now_ms: float) -> None:
@@ -101,7 +101,7 @@ def _no_ring(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
     if overload := latest.get(FailureKind.OVERLOADED):
         return Overloaded(f"{overload.message}; retry in {overload.retry_after_ms} ms", overload.retry_after_ms)
     may_pass = FailureKind.DENIED not in latest and latest.keys() - {FailureKind.REFUSED, FailureKind.MALFORMED}
-    reasons = "; ".join(f"{address}: {_in_words(failure)}" for address, failure in failures)
+    reasons = "; ".join(f"{address}: {_describe_failure(failure)}" for address, failure in failures)
     return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")
 
 
@@ -123,7 +123,7 @@ def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT])
     return healthy + gateway + strangers + [node for node in nodes if node.suspected]
 
 
-def _in_words(failure: AttemptFailure) -> str:
+def _describe_failure(failure: AttemptFailure) -> str:
     if failure.kind is FailureKind.MALFORMED or _NOT_QUORATE.search(failure.message):
         return f"this is not the client port of a Quorate node ({failure.message})"
     return failure.message

@@ -33,7 +33,7 @@ class Measured(Protocol):
     distance_ms: float
     abroad: int
 
-    def presume(self, distance_ms: float) -> None: ...
+    def estimate_distance(self, distance_ms: float) -> None: ...
 
 
 NodeT = TypeVar("NodeT", bound=Measured)
@@ -84,7 +84,7 @@ class Regions(Generic[NodeT]):
             for node in self.nodes[region]:
                 node.abroad = rank
                 if not node.measured and distances[region] < inf:
-                    node.presume(distances[region])
+                    node.estimate_distance(distances[region])
         known_ms = [distances[region] for region in others if distances[region] < inf]
         self.next_ms = min(known_ms, default=0.0)
         self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _FARTHEST_MS])

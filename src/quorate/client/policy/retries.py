@@ -79,10 +79,10 @@ class Operation(Generic[NodeT]):
         "_budget",
         "_command",
         "_failure",
+        "_needs_pause",
         "_next_is_retry",
         "_pauses",
         "_reasons",
-        "_rests",
         "_router",
         "_timeout_ms",
         "_tokens_spent",
@@ -112,7 +112,7 @@ class Operation(Generic[NodeT]):
         """True if the next attempt is a retry, and costs a token."""
         self._tokens_spent = 0
         self._failure: AttemptFailure | None = None
-        self._rests = False
+        self._needs_pause = False
         """An overloaded node has requested a pause, which has not started yet."""
         self._tried_nodes: list[NodeT] = []
         """The nodes that were tried in the current round."""
@@ -128,8 +128,8 @@ class Operation(Generic[NodeT]):
         self._pauses.deadline_ms += self._command.waited_ms - self._waited_ms
         self._waited_ms = self._command.waited_ms
         remaining_ms = self._pauses.deadline_ms - now_ms
-        if self._rests and self._failure is not None:
-            self._rests = False
+        if self._needs_pause and self._failure is not None:
+            self._needs_pause = False
             if self._failure.retry_after_ms >= remaining_ms:
                 raise self._final_error()
             return None, max(1, self._failure.retry_after_ms)
@@ -187,7 +187,7 @@ class Operation(Generic[NodeT]):
             if self._command.safety is not Safety.REPLAYABLE:
                 raise self._final_error()
         self._next_is_retry = failure.kind not in (FailureKind.NOT_SENT, FailureKind.NO_ROOM, FailureKind.DENIED)
-        self._rests = failure.kind is FailureKind.OVERLOADED
+        self._needs_pause = failure.kind is FailureKind.OVERLOADED
 
     def abandonment_error(self, reason: str) -> QuorateError:
         """Return the error for a call that ends for an outside `reason`, such as the closing of the client."""

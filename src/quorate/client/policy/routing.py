@@ -104,12 +104,12 @@ class Node:
         self.deviation_ms += ((error if error > 0 else -error) - self.deviation_ms) * _WEIGHT
         self.samples += 1
 
-    def farther(self, took_ms: float, only: bool) -> None:
+    def record_distance(self, took_ms: float, only: bool) -> None:
         """Record the distance measured by a new connection, which may be the `only` one. Faster replies lower it."""
         if (only or not self.measured) and took_ms > self.distance_ms:
             self.distance_ms = took_ms
 
-    def presume(self, distance_ms: float) -> None:
+    def estimate_distance(self, distance_ms: float) -> None:
         """Estimate the distance of a node that was never connected, from that of other nodes in its region."""
         self.distance_ms = distance_ms
         if self.abroad:
@@ -185,7 +185,7 @@ class Router(Generic[NodeT]):
         self, make_node: Callable[[str], NodeT], region: str | None = None, only: Collection[str] = ()
     ) -> None:
         self.make_node = make_node
-        self._only = only
+        self._allowed_addresses = only
         """The addresses to which the client is restricted, or none if it may use all members."""
         self.regions: Regions[NodeT] = Regions(region)
         self.nodes: Mapping[str, NodeT] = {}
@@ -208,7 +208,7 @@ class Router(Generic[NodeT]):
 
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
-        router = Router(self.make_node, self.regions.wanted, self._only)
+        router = Router(self.make_node, self.regions.wanted, self._allowed_addresses)
         view = self._view
         if view is not None:
             router.set_buckets(self._placement)
@@ -278,7 +278,7 @@ class Router(Generic[NodeT]):
         by_region: dict[str, list[NodeT]] = {region: [] for region in regions_of(ring)}
         only = next(iter(by_region)) if len(by_region) == 1 else None
         for member in ring.members:
-            if self._only and member.client_address not in self._only:
+            if self._allowed_addresses and member.client_address not in self._allowed_addresses:
                 continue
             node = known.get(member.client_address)
             if node is None:
@@ -430,7 +430,7 @@ class Router(Generic[NodeT]):
             node.suspect(now_ms)
         return due
 
-    def fade(self, now_ms: float) -> None:
+    def decay_latencies(self, now_ms: float) -> None:
         """Halve the latency of nodes that were not used recently, so that they are tried again. Call it
         periodically."""
         if now_ms - self._faded_at_ms < _FADE_INTERVAL_MS:

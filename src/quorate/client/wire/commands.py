@@ -29,7 +29,7 @@ from quorate.base.limits import (
 from quorate.client.values import Codec, Got, encode_value, got_of_reply
 from quorate.client.wire.protocol import NO_SLOT, Command, Safety, encode, option
 from quorate.client.wire.ring_reply import Placement, RingReply
-from quorate.dynamo.ring.buckets import FOLLOW, TTL_S_MAX
+from quorate.dynamo.ring.buckets import TTL_S_MAX, USE_DEFAULT
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import read_ring
 from quorate.metadata.placement.regions import owners_by_region
@@ -253,7 +253,7 @@ def read_command(verb: str, *arguments: bytes) -> Command:
 def bucket_command(bucket: bytes, changes: Mapping[str, Any]) -> Command:
     """Build the command that reads a bucket's properties, or applies `changes`. A value of None resets a property."""
     arguments = [
-        f"{name}={FOLLOW if value is None else whole_seconds(value)}".encode() for name, value in changes.items()
+        f"{name}={USE_DEFAULT if value is None else whole_seconds(value)}".encode() for name, value in changes.items()
     ]
     safety = Safety.ONCE if changes else Safety.READ
     return Command("KV.BUCKET", encode(b"KV.BUCKET", bucket, *arguments), bytes, safety)

@@ -46,7 +46,7 @@ async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
         await steps.Wait[object](partial(node.indexes.change, declarations.IndexChange(bucket, create, drop)))
 
 
-async def being_created(session: Session, node: Store, table: Table) -> list[str]:
+async def indexes_being_created(session: Session, node: Store, table: Table) -> list[str]:
     """The names of the added indexes that some node does not know yet, or is still building."""
     added = [index for index in table.indexes if CREATING_UNTIL in index.settings]
     known = [index.name for index in added if index.settings[CREATING_UNTIL] <= session.now_ms()]
@@ -162,14 +162,14 @@ class _SortedSource:
                 if entry is not None and places.contains(place := place_of(table, index, item)):
                     first.append((place, reads.weight(item_size(item), item_size(entry)), item))
             first.sort(reverse=self._reverse)
-            if _cut(first, count):
+            if _truncate(first, count):
                 # No item after the last one that is kept can belong to this page.
                 last = first[-1][0][len(places.prefix) :]
                 places = places._replace(start=last) if self._reverse else places._replace(stop=last)
         return [item for _, _, item in first]
 
 
-def _cut(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
+def _truncate(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
     """Keep at most `count` entries, and no more than fill a page. Returns True if any were dropped."""
     total = 0
     for kept, (_, size, _) in enumerate(entries[:-1], start=1):

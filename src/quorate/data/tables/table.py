@@ -150,7 +150,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
     def entry(self, item: Item | None, index: Index) -> Item | None:
         """The attributes of an item that an index projects, or None if the item is not in the index."""
-        if item is None or not all(_fits(item, one, index.schema) for one in index.schema.attributes):
+        if item is None or not all(_has_valid_index_key(item, one, index.schema) for one in index.schema.attributes):
             return None
         if index.projection == "ALL":
             return item
@@ -197,7 +197,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
                 check_key_value(attribute, value, attribute in self.schema.partition)
 
 
-def _fits(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
+def _has_valid_index_key(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
     """True if the item has a valid value for this key of an index. Items that are older than the index may not."""
     text = item.get(attribute.name, {}).get(attribute.kind, "")
     if len(text) <= _SHORT_KEY:

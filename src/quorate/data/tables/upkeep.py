@@ -133,7 +133,7 @@ class Upkeep:
 
     async def _activate_indexes(self, session: Session, table: Table) -> None:
         """Record which added indexes are built, so that they stay active when a new node begins to build them."""
-        creating = await indexes.being_created(session, self._node, table)
+        creating = await indexes.indexes_being_created(session, self._node, table)
         built = [index for index in table.indexes if CREATING_UNTIL in index.settings and index.name not in creating]
 
         def activated(index: Index) -> Index:

@@ -259,7 +259,7 @@ class _Transaction:
                     is_met = await long_steps.run(holds_in_steps(condition, old or {}))
                 else:
                     is_met = condition is None or holds(condition, old or {})
-                results.append(Written(old, _after(write, old, is_met)))
+                results.append(Written(old, _item_after(write, old, is_met)))
                 errors.append(None)
             except TableError as error:
                 results.append(Written(old, old))
@@ -288,7 +288,7 @@ class _Transaction:
 def _is_in_place(write: Write, item: Item | None) -> bool:
     """True if the write is a retry, and `item` is already what it would store."""
     try:
-        return write.is_retry and _after(write, item, is_met=True) == item
+        return write.is_retry and _item_after(write, item, is_met=True) == item
     except TableError:
         return False
 
@@ -299,7 +299,7 @@ def _has_new_stream(session: Session, table: Table) -> bool:
     return was_enabled_later and session.now_ms() < table.settles_ms + limits.TOKEN_TTL_MS
 
 
-def _after(write: Write, old: Item | None, is_met: bool) -> Item | None:
+def _item_after(write: Write, old: Item | None, is_met: bool) -> Item | None:
     """The item after the write, or None if it is absent. Raises `TableError` unless the write's condition `is_met`."""
     if not is_met:
         fields = {"Item": old} if write.reports_item and old else {}

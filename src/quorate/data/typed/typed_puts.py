@@ -58,7 +58,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
             # The writer has not seen the other members, so its context must not cover them.
             return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
         began_ms = _start_of_ttl(session, request, found)
-        if began_ms is None or not await _holds(session, found, write):
+        if began_ms is None or not await _has_exact_members(session, found, write):
             raise Failed(Failure("unknown", FORGOTTEN))
         write = await _as_changes(session, request, began_ms, is_register)
     if is_register:
@@ -148,7 +148,7 @@ def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> in
     return began_ms if -_EXPIRY_SLACK_MS <= now_ms - began_ms <= age_of(request) + _EXPIRY_SLACK_MS else None
 
 
-async def _holds(session: Session, found: GetResult, write: PutRequest) -> bool:
+async def _has_exact_members(session: Session, found: GetResult, write: PutRequest) -> bool:
     """True if the key has exactly the members that `write` assigns."""
     if found.collection is None:
         return not found.found and len(write.changes) == 1

@@ -96,9 +96,9 @@ async def combine_keys(
         for part in earlier.get(key, ()):
             fold.take(part)
             await session.pause()
-        await _drain(session, fold.unmatched, lambda _: None)
+        await _drain_in_steps(session, fold.unmatched, lambda _: None)
     items: list[tuple[bytes, V]] = []
-    await _drain(session, fold.result, items.extend)
+    await _drain_in_steps(session, fold.result, items.extend)
     items.reverse()
     return items
 
@@ -125,7 +125,7 @@ async def _read_relevant_members(
     for key in large:
         members = paged_reads.members_in(session, key, found[key])
         for part in parts[small]:
-            parts[key].append(await _also_in(session, found[key], members, part))
+            parts[key].append(await _elements_also_in(session, found[key], members, part))
             size_bytes += layout.size_of(parts[key][-1])
             if size_bytes > COMMAND_BYTES_MAX:
                 raise CallerError(elements.TOO_LARGE)
@@ -133,7 +133,7 @@ async def _read_relevant_members(
     return parts
 
 
-async def _also_in(session: Session, found: GetResult, members: Members, part: Elements) -> Elements:
+async def _elements_also_in(session: Session, found: GetResult, members: Members, part: Elements) -> Elements:
     """Return the elements of a collection for the members in `part`, which may be of another type."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     names = [kind + name[1:] for name in dict.fromkeys([element.name for element in part])]
@@ -192,11 +192,11 @@ class InPlace(Generic[V]):
         self.others = [place for place, key in enumerate(keys) if key != target]
         self.operator = operator
 
-    async def of_others(self, operator: Operator) -> list[tuple[bytes, V]]:
+    async def combine_others(self, operator: Operator) -> list[tuple[bytes, V]]:
         """Combine all keys except the target."""
         raise NotImplementedError
 
-    async def of_all(self, earlier: ReadEarlier) -> list[elements.Member]:
+    async def combine_all(self, earlier: ReadEarlier) -> list[elements.Member]:
         """Combine all keys, which gives the result of the command."""
         raise NotImplementedError
 
@@ -211,7 +211,7 @@ class InPlace(Generic[V]):
         if self.operator is Operator.DIFFERENCE and self.target in self.keys[1:]:
             return None
         operator, edit, others = self.operator if self.others else Operator.UNION, in_place.Edit(), dict[bytes, V]()
-        items = await self.of_others(Operator.UNION if operator is Operator.DIFFERENCE else operator)
+        items = await self.combine_others(Operator.UNION if operator is Operator.DIFFERENCE else operator)
         await slices.convert_slices(self.session, items, others.update)
 
         def stays(own: Elements) -> bool:
@@ -230,14 +230,16 @@ class InPlace(Generic[V]):
                 self.merge(edit, member, (), value)
 
         await edit.visit(self.session, self.target, found, stays)
-        await _drain(self.session, others, add)
+        await _drain_in_steps(self.session, others, add)
         return edit
 
     async def result(self, found: GetResult) -> list[elements.Member]:
-        return await self.of_all(await _in_parts(self.session, [self.target], [found]))
+        return await self.combine_all(await _in_parts(self.session, [self.target], [found]))
 
 
-async def _drain(session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]) -> None:
+async def _drain_in_steps(
+    session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]
+) -> None:
     """Empty `held` into `take` in steps, last item first."""
     while held:
         take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_STEP))])
@@ -272,7 +274,7 @@ async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limi
         part = await paged_reads.fetching(session.store, partial(members[small].slice, begin, begin + step))
         for place, key in enumerate(others, 1):
             if part:
-                part = await _also_in(session, found[key], members[key], part)
+                part = await _elements_also_in(session, found[key], members[key], part)
             if part and not place % _KEYS_PER_STEP:
                 await session.pause()
         count += len({element.name for element in part})

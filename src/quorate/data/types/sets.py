@@ -89,10 +89,10 @@ async def _combine_sets(
 
 
 class _InPlace(algebra.InPlace[ElementValue]):
-    async def of_others(self, operator: algebra.Operator) -> list[elements.Member]:
+    async def combine_others(self, operator: algebra.Operator) -> list[elements.Member]:
         return await _combine_sets(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
 
-    async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
+    async def combine_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
         return await _combine_sets(self.session, self.keys, self.operator, earlier)
 
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: ElementValue) -> None:

@@ -299,14 +299,14 @@ class _InPlace(algebra.InPlace[float]):
         self._combination = how
         self._weights = [weight for key, weight in zip(how.keys, how.weights, strict=True) if key == target]
 
-    async def of_others(self, operator: algebra.Operator) -> list[tuple[bytes, float]]:
+    async def combine_others(self, operator: algebra.Operator) -> list[tuple[bytes, float]]:
         keys, weights = [self.keys[at] for at in self.others], [self._combination.weights[at] for at in self.others]
         entries = await combine_sorted_sets(
             self.session, Combination(keys, weights, operator, self._combination.aggregate)
         )
         return await slices.mapped(self.session, entries, lambda part: [(member, score) for score, member in part])
 
-    async def of_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
+    async def combine_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
         return await slices.mapped(
             self.session, await combine_sorted_sets(self.session, self._combination, earlier), _members
         )

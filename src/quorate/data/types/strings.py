@@ -32,7 +32,7 @@ from quorate.values.requests import PutRequest
 _TAKES_MAX: Final = 10
 """How often GETDEL tries again after another client has taken the value first."""
 
-Test = Callable[[bytes | None], bool]
+ValueCondition = Callable[[bytes | None], bool]
 """A condition on the current value, which is None if the key is absent."""
 
 
@@ -147,7 +147,7 @@ class SetOptions(NamedTuple):
     ttl_ms: int = BUCKET
     keep_ttl: bool = False
     condition: int = ALWAYS
-    test: Test | None = None
+    test: ValueCondition | None = None
     get: bool = False
     """True if the command returns the old value."""
     expiry_ms: int = 0
@@ -190,7 +190,7 @@ async def _put_after_read(session: Session, key: Key, value: bytes, options: Set
 
 
 @read_modify_write
-async def delete_if(session: Session, key: Key, test: Test) -> bool:
+async def delete_if(session: Session, key: Key, test: ValueCondition) -> bool:
     require_no_conflicts(session.store, [key])
     old = await get(session, key)
     if old is None or not test(old):

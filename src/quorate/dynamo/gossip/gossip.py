@@ -199,14 +199,14 @@ class StateTable:
                 del self._entries[number]
                 self._sums[number % GROUPS] ^= entry.hash
 
-    def welcomes(self, state: MemberState) -> bool:
+    def is_from_member(self, state: MemberState) -> bool:
         """True if `state` belongs to a current member."""
         return self._members.get(state.number) == state.id
 
     def take(self, encoded: bytes, state: MemberState) -> bool:
         """Store `state`, whose bytes are `encoded`, if it is newer than the known one. Returns True if it was
         stored."""
-        assert self.welcomes(state)
+        assert self.is_from_member(state)
         entry, known = _Entry(encoded, state), self._entries.get(state.number)
         if known is not None and (entry.version, encoded) <= (known.version, known.encoded):
             return False
@@ -288,7 +288,7 @@ class Gossip:
             return
         self.ring = rank
         self.table.set_members(members)
-        self._is_member = self.table.welcomes(self.own)
+        self._is_member = self.table.is_from_member(self.own)
         self._peers = [number for number in sorted(members) if number != self.own.number]
         if self._is_member:
             self.table.take(self._own_encoded, self.own)
@@ -377,7 +377,7 @@ class Gossip:
         refuted, ignored = False, 0
         for encoded in message.states:
             state = decode_state(encoded)
-            if state is None or state.generation > generation_max or not self.table.welcomes(state):
+            if state is None or state.generation > generation_max or not self.table.is_from_member(state):
                 ignored += 1
             elif state.number == self.own.number:
                 refuted = self._refute(encoded, state) or refuted

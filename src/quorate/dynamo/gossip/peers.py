@@ -123,7 +123,7 @@ class Peers:
     def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
         return Failure(kind, message, self.names(sorted(missing)))
 
-    def shortage(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
+    def too_few_replicas(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
         """Return the failure of a request that tolerates only `spare` unreachable replicas, and lacks the `missing`
         ones.
 

@@ -124,7 +124,7 @@ class Batch(IdBlock):
         if number != self.id:
             request = self.requests[number - self.id - 1]
             if self.is_awaited:
-                self._separate(request)
+                self._own_operation_id(request)
             self._pass_on(replace(message, id=request.number))
         elif type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
             raise PeerError(f"a peer sent an unexpected reply of type {type(message).__name__}")
@@ -136,7 +136,7 @@ class Batch(IdBlock):
         if apart and max(apart) >= len(self.requests):
             raise PeerError("a peer sent more replies than the batch had requests")
         for place in apart:
-            self._separate(self.requests[place])
+            self._own_operation_id(self.requests[place])
         if status != _OK:
             self.separate_all()
         self.is_awaited = False
@@ -192,7 +192,7 @@ class Batch(IdBlock):
         if failure is not None:
             raise failure
 
-    def _separate(self, request: Batched) -> int:
+    def _own_operation_id(self, request: Batched) -> int:
         """Return the id of the request's own operation, which is created if necessary."""
         if not request.number:
             if request.is_waiting:
@@ -205,7 +205,7 @@ class Batch(IdBlock):
 
     def separate_all(self) -> list[int]:
         """Separate the requests that are not separate yet, and return their new ids."""
-        return [self._separate(request) for request in self.requests if not request.number]
+        return [self._own_operation_id(request) for request in self.requests if not request.number]
 
     def on_time(self) -> None:
         """Separate all requests if the peer is slow. The batch stays open until they end, to pass late replies on."""

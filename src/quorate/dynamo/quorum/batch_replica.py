@@ -53,12 +53,12 @@ class BatchReplica:
         cold = self._storage.cold_reads
         apart: list[int] = []
         for place, (key, digest) in enumerate(message.reads):
-            if not usual or (cold.is_on and cold.would_park(key, False)) or not self._holds(key, digest):
+            if not usual or (cold.is_on and cold.would_park(key, False)) or not self._has_digest(key, digest):
                 apart.append(place)
                 self._dispatch.deliver(member, Read(number + 1 + place, remaining_ms, version, key, False), age_ms)
         self._send(member, ReadBatchReply(number, _OK, apart))
 
-    def _holds(self, key: bytes, digest: int) -> bool:
+    def _has_digest(self, key: bytes, digest: int) -> bool:
         """True if the local record of `key` has this digest. False if this replica may lack writes to the key, or is
         still syncing the record to disk."""
         if self._bootstrap.may_lack_writes(key) or self._replica.awaits_sync(key):
@@ -74,7 +74,7 @@ class BatchReplica:
         apart: list[int] = []
         for place, (remaining_ms, key, body, flags, previous_digest) in enumerate(message.writes):
             usual = remaining_ms > age_ms and self._serves(version) and self._can_batch(key, flags)
-            if not (usual and self._storage.records.take_next(key, body, previous_digest)):
+            if not (usual and self._storage.records.queue_successor(key, body, previous_digest)):
                 apart.append(place)
                 write = Write(number + 1 + place, remaining_ms, version, key, body, flags, previous_digest)
                 self._dispatch.deliver(member, write, age_ms)

@@ -386,7 +386,7 @@ class GetOperation:
         if len(answered) >= self.tally.needed:
             message = "the replicas hold different versions, and none sent its version in time; try again"
         self._note_latency()
-        failure = parts.peers.shortage(
+        failure = parts.peers.too_few_replicas(
             message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
         )
         if self.may_wait and failure.may_pass_within(left_ms):
@@ -410,7 +410,7 @@ class GetOperation:
         self._abandon()
         parts.ports.count("requests_begun_again")
         _, bucket, key = split_storage_key(self.key)
-        r = parts.view.bucket(bucket).r_again(self.tally.needed, self.bucket)
+        r = parts.view.bucket(bucket).r_after_restart(self.tally.needed, self.bucket)
         self.restart(GetRequest(bucket, key, r, max(1, int(self._remaining_ms()))), self.reply)
 
     def _abandon(self) -> None:

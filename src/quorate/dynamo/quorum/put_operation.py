@@ -147,7 +147,7 @@ class PutOperation:
         """
         if not written:
             for member in self.tally.awaited.copy():
-                self._act_on(self.tally.on_failed(member))
+                self._apply_verdict(self.tally.on_failed(member))
         elif self.body:  # An empty body means that the put has timed out, and has left hints for the replicas.
             self.sent = True
             self._send()
@@ -159,7 +159,7 @@ class PutOperation:
             self.successor.on_earlier_commit(durable)
             return
         own = self.parts.ports.number
-        self._act_on(self._count_copy(own, self.plan.own_replica) if durable else self.tally.on_failed(own))
+        self._apply_verdict(self._count_copy(own, self.plan.own_replica) if durable else self.tally.on_failed(own))
 
     def on_earlier_commit(self, durable: bool) -> None:
         """Count the local write made before the ring changed, but only if this node is still a replica."""
@@ -198,7 +198,7 @@ class PutOperation:
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
         if status == _OK:
-            self._act_on(self._count_copy(member, self._replica_of(member)))
+            self._apply_verdict(self._count_copy(member, self._replica_of(member)))
         elif status == _OVERLOADED:
             # Retries after an overload are rationed. Otherwise the load that one node sheds would overload the next.
             self._on_lost(member, self.parts.load.retries.take())
@@ -249,7 +249,7 @@ class PutOperation:
             self.unhinted += self.plan.replicas_without_fallback
         verdict = self.tally.on_deadline()
         self.tally.awaited.clear()
-        self._act_on(verdict, slow)
+        self._apply_verdict(verdict, slow)
 
     def _on_slow(self, slow: list[int], left_ms: float) -> None:
         for member in slow:
@@ -266,7 +266,7 @@ class PutOperation:
         replica = self.hinted.pop(member, member)
         if not may_replace or replica == self.parts.ports.number or not self._ask_fallback(replica, member):
             self.unhinted.append(replica)
-        self._act_on(self.tally.on_failed(member))
+        self._apply_verdict(self.tally.on_failed(member))
 
     def _ask_fallback(self, replica: int, instead_of: int = 0, needs_budget: bool = False) -> bool:
         """Send the record to the next fallback, as a hint for `replica`. Returns False if none was asked."""
@@ -279,7 +279,7 @@ class PutOperation:
             peers, self.placement, replica, list(self.hinted), [*self.tally.awaited, *self.tally.failed, instead_of]
         )
         if not member and self.tally.joint is not None and not peers.usable(replica):
-            self._act_on(self.tally.allow_borrowed_copy(replica))
+            self._apply_verdict(self.tally.allow_borrowed_copy(replica))
         if not member or (needs_budget and not self.parts.load.retries.take()):
             return False
         self.parts.ports.count("writes_to_fallbacks")
@@ -308,7 +308,7 @@ class PutOperation:
 
     # --- The end ---
 
-    def _act_on(self, verdict: int, timed_out: list[int] | None = None) -> None:
+    def _apply_verdict(self, verdict: int, timed_out: list[int] | None = None) -> None:
         """Reply if the tally has decided, and close the operation when no node is awaited any more."""
         if verdict == WAIT and not self.tally.awaited and not self.tally.decided:
             verdict = (
@@ -376,7 +376,7 @@ class PutOperation:
         parts.ports.count("requests_begun_again")
         self._close()
         plan = plan_record(parts.peers, placement, self.plan.strict, placement.stores)
-        successor = self._new_attempt(record, plan, bucket.w_again(self.tally.needed, self.bucket), left_ms)
+        successor = self._new_attempt(record, plan, bucket.w_after_restart(self.tally.needed, self.bucket), left_ms)
         successor.on_written(True)
         if self.committed is None:
             self.successor = successor

@@ -22,7 +22,7 @@ FIRST_DELAY_MS: Final = 1_000.0
 """The wait before comparing with a peer that has just connected. Hints may bring it up to date in that time."""
 UNREADY_DELAY_MS: Final = 2_000.0
 SOON_MS: Final = 100.0
-MUCH_MOVED: Final = 32
+MANY_RECORDS_MOVED: Final = 32
 """If an exchange moves this many records, the next follows immediately. Fewer may just be writes still in flight."""
 
 
@@ -56,7 +56,7 @@ class AntiEntropy:
     def wake(self, peer: int) -> None:
         """Compare with `peer` soon: it has just connected, and may have missed writes."""
         self._last_with.pop(peer, None)
-        if self._urgent():
+        if self._is_bootstrap_waiting():
             self._begin_now()
         else:
             self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS))
@@ -121,7 +121,7 @@ class AntiEntropy:
         complete."""
         return self._bootstrap.holds_back(partition, n)
 
-    def _urgent(self) -> bool:
+    def _is_bootstrap_waiting(self) -> bool:
         """True if a bootstrap is waiting for an exchange with a reachable peer."""
         return self._bootstrap.urgent
 
@@ -145,7 +145,7 @@ class AntiEntropy:
     async def _exchange_if_due(self) -> float:
         """Run the next periodic exchange. With an interval of 0, they run only during a bootstrap."""
         now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
-        is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._urgent()
+        is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._is_bootstrap_waiting()
         is_idle = self._exchange is None and not self._is_paused and not self._parts.read_only_mode.reason
         if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
             self._ended(await self.exchange_with(self._next_exchange(peers)))
@@ -157,7 +157,7 @@ class AntiEntropy:
     def _partners(self) -> list[int]:
         """The peers to compare with, in order. A bootstrapping peer is left out: it begins its own exchanges."""
         usable = [m for m in self._view.other_numbers if self._peers.usable(m) and not self._delivers_to(m)]
-        if not self._urgent():
+        if not self._is_bootstrap_waiting():
             usable = [member for member in usable if member not in self._peers.detector.bootstrapping]
         return sorted(usable, key=lambda member: self._last_with.get(member, 0))
 
@@ -167,7 +167,11 @@ class AntiEntropy:
         if figures.unhashed:
             delay_ms = min(delay_ms, self._with_jitter(UNREADY_DELAY_MS))
         has_new_peer = any(self._peers.usable(m) and m not in self._last_with for m in self._view.other_numbers)
-        if has_new_peer or figures.received + figures.sent >= MUCH_MOVED or (self._urgent() and not figures.unhashed):
+        if (
+            has_new_peer
+            or figures.received + figures.sent >= MANY_RECORDS_MOVED
+            or (self._is_bootstrap_waiting() and not figures.unhashed)
+        ):
             delay_ms = min(delay_ms, SOON_MS)
         self._due_ms = self._ports.clock.monotonic_ms() + delay_ms
 

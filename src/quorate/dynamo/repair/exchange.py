@@ -68,9 +68,9 @@ FILL_SETTLE_MS: Final = 20.0
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
 """`FILL_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is so
 large that scanning one needlessly costs more than the full wait."""
-FAR_LANES: Final = 32
+REMOTE_WORKERS: Final = 32
 """The number of partitions compared concurrently with a peer in another region, where round trips are long."""
-FILL_LANES: Final = 4
+FILL_WORKERS: Final = 4
 """The number of partitions transferred concurrently, so that one node reads while the other writes."""
 LISTED_KEYS_MIN: Final = 16
 REMOTE_RECHECKS: Final = 4
@@ -175,7 +175,7 @@ class Exchange:
     async def run(self) -> ExchangeFigures:
         figures = self.figures
         n_values = [self._view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
-        shared = [(n, partition) for n in n_values for partition in self._shared(n)]
+        shared = [(n, partition) for n in n_values for partition in self._shared_partitions(n)]
         figures.shared = len(shared)
         try:
             for n in n_values:
@@ -184,7 +184,7 @@ class Exchange:
             figures.ended_because = str(reason)
         return figures
 
-    def _shared(self, n: int) -> list[int]:
+    def _shared_partitions(self, n: int) -> list[int]:
         """The partitions of scheme `n` that both nodes replicate, and that this exchange covers."""
         if self._storage.withholds_records():
             return []  # Anti-entropy must pause, because peers must not receive some of this node's records yet.
@@ -211,12 +211,12 @@ class Exchange:
             first = self._ports.rng.below(len(suspects))
             suspects = suspects[first:] + suspects[:first]
         errors: list[Exception] = []
-        lanes = FAR_LANES if far else FILL_LANES if transfers else 1
-        await together(Wait(partial(run, self._lane(n, suspects, errors))) for _ in range(lanes))
+        lanes = REMOTE_WORKERS if far else FILL_WORKERS if transfers else 1
+        await together(Wait(partial(run, self._run_worker(n, suspects, errors))) for _ in range(lanes))
         if errors:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
-    async def _lane(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
+    async def _run_worker(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
         """One worker: it repairs partitions from the shared queue `suspects`, and adds its exceptions to `errors`."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
@@ -315,12 +315,14 @@ class Exchange:
             unexplained = leaves[first : first + EXCHANGE_LEAVES_MAX]
             for depth in DEPTHS:
                 if unexplained:
-                    unexplained = await self._explain(found, unexplained, depth, keys)
+                    unexplained = await self._find_recent_differences(found, unexplained, depth, keys)
             if unexplained:
                 return None
         return sorted(keys)
 
-    async def _explain(self, found: PartitionFigures, leaves: list[int], depth: int, keys: list[bytes]) -> list[int]:
+    async def _find_recent_differences(
+        self, found: PartitionFigures, leaves: list[int], depth: int, keys: list[bytes]
+    ) -> list[int]:
         """Add the differing keys of each leaf to `keys`, if all of them are recent. Returns the other leaves."""
         changes = RecentChanges(self._parts, found.n, found.partition, leaves)
         latest = await changes.latest_keys(depth)

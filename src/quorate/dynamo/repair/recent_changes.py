@@ -35,17 +35,17 @@ class RecentChanges:
         journal = self._trees.journal
         found: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
         rows = journal.segment_rows(self._partition, depth)
-        await self._sort_into(found, journal.keys[self._partition][::-1], depth)
+        await self._group_by_leaf(found, journal.keys[self._partition][::-1], depth)
         for row in rows:
             if any(len(keys) < depth for keys in found.values()):
                 await self._storage.cold_reads.rows(Space.META, [row])
-                await self._sort_into(found, journal.read_segment(row)[::-1], depth)
+                await self._group_by_leaf(found, journal.read_segment(row)[::-1], depth)
         return [key for keys in found.values() for key in keys]
 
     async def split_leaves(self, keys: list[bytes]) -> tuple[dict[bytes, int], list[int]] | None:
         """The digests of `keys`, and the remainder of each leaf without them. None if the tree is not ready."""
         by_leaf: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
-        await self._sort_into(by_leaf, keys, 2 * DEPTHS[-1])
+        await self._group_by_leaf(by_leaf, keys, 2 * DEPTHS[-1])
         await admission(self._ports, self._load.background, 1 + len(keys) // SCAN_RECORDS_PER_OPERATION)
         digests, remainders, size_bytes = {}, [], 0
         for leaf, leaf_keys in by_leaf.items():
@@ -66,7 +66,7 @@ class RecentChanges:
             remainders.append(remainder)
         return digests, remainders
 
-    async def _sort_into(self, by_leaf: dict[int, dict[bytes, None]], keys: list[bytes], keys_max: int) -> None:
+    async def _group_by_leaf(self, by_leaf: dict[int, dict[bytes, None]], keys: list[bytes], keys_max: int) -> None:
         """Add each of `keys` that belongs to one of the leaves, until that leaf has `keys_max`."""
         trees, prefix = self._trees, self._partition.to_bytes(2, "big")
         for count, key in enumerate(keys, 1):

@@ -31,7 +31,7 @@ COPIES_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
 EACH = "each"
 """The value of `w` that requires a majority of the replicas in every region."""
-FOLLOW = "default"
+USE_DEFAULT = "default"
 """The value that resets a property to the cluster's default."""
 ALL_REGIONS = "all"
 """The text that is displayed for `regions` if a bucket does not set it."""
@@ -111,7 +111,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if wrong:
             raise CallerError(
                 f"with conflicts=none, a majority of the replicas decides, so {' and '.join(wrong)} cannot be set. If "
-                f"the bucket has such a setting from before, add {' '.join([f'{name}={FOLLOW}' for name in wrong])} "
+                f"the bucket already has such a setting, add {' '.join([f'{name}={USE_DEFAULT}' for name in wrong])} "
                 "(in JSON: null)"
             )
 
@@ -327,7 +327,7 @@ def _region_list(text: str) -> str:
 
 def _parse_property(name: str, text: str) -> Any:
     """Parse the value of the property `name`. Returns None for `default`. Raises `CallerError`."""
-    if text == FOLLOW:
+    if text == USE_DEFAULT:
         return None
     if name == "w" and text == EACH:
         return EACH

@@ -43,7 +43,7 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
         return layout.owners
     held = Counter(previous)
     quota = quotas(members, partitions, held)
-    given = given_places(previous, quota, n)
+    given = surplus_tokens(previous, quota, n)
     owners = list(previous)
     for place in given:
         owners[place] = UNOWNED
@@ -68,7 +68,7 @@ def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) 
     return quota
 
 
-def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> list[int]:
+def surplus_tokens(previous: Sequence[int], quota: Mapping[int, int], n: int) -> list[int]:
     """Return the tokens that must change owner to bring every member down to its quota, ascending.
 
     Most of them go to the same new member, so they are spread evenly around the ring, at least `n` apart if possible.
@@ -77,11 +77,11 @@ def given_places(previous: Sequence[int], quota: Mapping[int, int], n: int) -> l
     surplus = {number: held[number] - quota.get(number, 0) for number in sorted(held)}
     given = [place for place, owner in enumerate(previous) if surplus[owner] == held[owner]]
     partly = {number: count for number, count in surplus.items() if 0 < count < held[number]}
-    given += _evenly_given(previous, partly, held, n)
+    given += _choose_evenly(previous, partly, held, n)
     return sorted(given)
 
 
-def _evenly_given(previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int) -> list[int]:
+def _choose_evenly(previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int) -> list[int]:
     """Choose `surplus[m]` tokens of each member m: divide the ring into equal arcs, and take one token from each."""
     left = dict(surplus)
     overdue = dict.fromkeys(surplus, 0.0)

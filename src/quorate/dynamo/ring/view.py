@@ -122,12 +122,12 @@ class BucketView:
             return self.w_of_sides
         return tuple([min(w, len(side)) for side in placement.sides])
 
-    def w_again(self, w: int, before: BucketView) -> int:
+    def w_after_restart(self, w: int, before: BucketView) -> int:
         """The W for a write that restarts after a ring change. If `w` was the default of `before`, use the new
         default."""
         return self.w if w == before.w else min(w, self.n_max)
 
-    def r_again(self, r: int, before: BucketView) -> int:
+    def r_after_restart(self, r: int, before: BucketView) -> int:
         """The R for a read that restarts after a ring change. If `r` was the default of `before`, use the new
         default."""
         return self.r if r == before.r else min(r, self.n)

@@ -15,7 +15,7 @@ from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PlainPutRequest, PutResult
 from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import remembers, reusable_actor, vouches
+from quorate.dynamo.versions.actor import may_reuse_marker, remembers, reusable_actor
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
@@ -74,7 +74,9 @@ class NewVersions:
         if not descends(here.clock, seen.clock):
             # The context has writes that the old record lacks, so replicas must do a full merge.
             previous_digest = NO_PREVIOUS
-        if not (vouches(marker, self._epochs.floor, self._member) and remembers(marker, here.clock, seen.clock)):
+        if not (
+            may_reuse_marker(marker, self._epochs.floor, self._member) and remembers(marker, here.clock, seen.clock)
+        ):
             marker = 0
         replaces_all = request.context is None or last_write_wins
         replaced = join(here.clock, seen.clock) if replaces_all else seen.clock

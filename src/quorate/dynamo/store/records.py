@@ -92,7 +92,7 @@ class RecordStore:
             self.on_damaged(key)
             raise
         if self._trees.counts_as_absent(key):
-            self._trees.found_whole(key)
+            self._trees.on_record_intact(key)
         return found
 
     def read_written(self, key: bytes, remember: bool = True) -> Stored | None:
@@ -105,7 +105,7 @@ class RecordStore:
         """Report that the record under `key` failed its checksum. The Merkle trees drop it, so repair restores it."""
         self._count("records_damaged")
         self._cache.forget(key)
-        if self._trees.found_damaged(key):
+        if self._trees.on_record_damaged(key):
             log.error("a stored record is damaged, and will be repaired if another replica has it (key %r)", key)
 
     def previous(self, key: bytes) -> Previous:
@@ -116,9 +116,9 @@ class RecordStore:
             return None, 0, NO_PREVIOUS
         if stored is None:
             return None, 0, ABSENT_DIGEST
-        return self._readable(key, stored[2]), stored[1], stored[0]
+        return self._decode_or_report(key, stored[2]), stored[1], stored[0]
 
-    def _readable(self, key: bytes, body: bytes) -> Record | None:
+    def _decode_or_report(self, key: bytes, body: bytes) -> Record | None:
         """Decode a stored record. If it is invalid despite a correct checksum, log that and return None, as if
         absent."""
         try:
@@ -155,7 +155,7 @@ class RecordStore:
         self._values.note_write(key, body)
         self._commits.queue(key, pack(digest, marker, body))
 
-    def take_next(self, key: bytes, body: bytes, previous_digest: int) -> bool:
+    def queue_successor(self, key: bytes, body: bytes, previous_digest: int) -> bool:
         """The fast path of `merge`: queue a peer's record as it is, because it is the local record plus one write.
 
         Returns False, and queues nothing, if the local record does not have `previous_digest` or the peer's holds a
@@ -231,7 +231,7 @@ class RecordStore:
         if mine_body == body:
             self._commits.wait(synced, callback, argument)
             return
-        mine = None if stored is None else self._readable(key, mine_body)
+        mine = None if stored is None else self._decode_or_report(key, mine_body)
         self._values.note_merging(key, mine, theirs)
         if mine is None:
             self.write(key, body, 0, synced, callback, argument, replaced)

@@ -74,7 +74,7 @@ class Trees:
         """The keys of known damaged records, oldest first. The list is capped: rediscovering one only costs a
         rebuild."""
         self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
-        self._costly = True
+        self._last_step_read_records = True
         """True if the walk's last step read any records. If not, its next step needs no budget for background work."""
         self._partitions_to_move: dict[int, None] = {}
         """The partitions in which records have yet to be moved to the trees of another scheme."""
@@ -166,7 +166,7 @@ class Trees:
             self._discard(partition)
         self._walk_soon()
 
-    def found_damaged(self, key: bytes) -> bool:
+    def on_record_damaged(self, key: bytes) -> bool:
         """Take a damaged record out of the trees by rebuilding its partition. False if the damage was already known."""
         if key in self._damaged:
             return False
@@ -174,7 +174,7 @@ class Trees:
         self._rebuild_around(key)
         return True
 
-    def found_whole(self, key: bytes) -> None:
+    def on_record_intact(self, key: bytes) -> None:
         """Put the record of `key` back into the trees: it was reported as damaged, but has now been read intact."""
         del self._damaged[key]
         self._rebuild_around(key)
@@ -285,7 +285,7 @@ class Trees:
         if self._read_only_mode.broken:
             return DISK_RETRY_MS
         granted = TOKENS_PER_STEP_MAX
-        if self._costly:
+        if self._last_step_read_records:
             granted = self._background.take(TOKENS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted == 0:
             return self._background.delay_ms()
@@ -299,7 +299,7 @@ class Trees:
             if left <= 0 or time.is_over():
                 break
             left -= self._continue_walk(partition, left, time)
-        self._costly = left < limit
+        self._last_step_read_records = left < limit
         if self._partitions_to_rebuild or self._partitions_to_move:
             return time.rest_ms()
         self.journal.request_checkpoint()

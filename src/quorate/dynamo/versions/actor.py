@@ -65,7 +65,7 @@ def epoch_of(actor: Actor) -> int:
     return actor & EPOCH_MASK
 
 
-def vouches(local_actor: Actor, floor_epoch: int, member: int) -> bool:
+def may_reuse_marker(local_actor: Actor, floor_epoch: int, member: int) -> bool:
     """True if `member` may reuse the marker `local_actor`: it is one of its own actors, and is not below the floor."""
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 

@@ -57,7 +57,7 @@ class Epochs:
             self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
         else:
             persisted = msgspec.msgpack.decode(raw, type=_StoredEpochs)
-            self.born = self._above(persisted.ceiling, engine.report.witness == Witness.AGREES)
+            self.born = self._unused_epoch_above(persisted.ceiling, engine.report.witness == Witness.AGREES)
             self.floor, self._former_floor = persisted.floor, persisted.former_floor
             self._raise_floor_if_suspect(engine.report, persisted.ceiling)
         self._counter = EpochCounter(member, self.born)
@@ -89,7 +89,7 @@ class Epochs:
                 raise Overloaded("this node is waiting for its disk before it can assign versions; try again shortly")
         return self._counter.mint()
 
-    def vouch(self) -> None:
+    def restore_floor(self) -> None:
         """Lower the floor to its former value: the peers have confirmed that this store is not an old copy."""
         if self._former_floor:
             self.floor, self._former_floor = self._former_floor, 0
@@ -98,12 +98,12 @@ class Epochs:
             except StorageError as error:
                 self._on_failure(error)
 
-    def distrust(self, known_epoch: int) -> int:
+    def raise_floor(self, known_epoch: int) -> int:
         """Raise the floor, and skip all epochs that may have been used. Returns the next epoch.
 
         Call this when the store turns out to be an old copy: a peer has seen it use `known_epoch`.
         """
-        above = self._above(max(known_epoch, self._counter.ceiling), certain=False)
+        above = self._unused_epoch_above(max(known_epoch, self._counter.ceiling), certain=False)
         self._counter = EpochCounter(self._member, above)
         self.born = self.floor = above
         self._former_floor = 0
@@ -117,7 +117,7 @@ class Epochs:
         The old epochs stay in use until `done` is called, so no put waits for the disk. `done` is also called if the
         disk fails.
         """
-        counter = EpochCounter(self._member, self._above(max(known_epoch, self._ceiling), certain=False))
+        counter = EpochCounter(self._member, self._unused_epoch_above(max(known_epoch, self._ceiling), certain=False))
 
         def reserved(durable: bool) -> None:
             if durable and counter.next_epoch > self._counter.next_epoch:
@@ -132,7 +132,7 @@ class Epochs:
         """An epoch above all that this store has used."""
         return self._ceiling
 
-    def _above(self, ceiling: int, certain: bool) -> int:
+    def _unused_epoch_above(self, ceiling: int, certain: bool) -> int:
         """Return an unused epoch, at least `ceiling`. Pass `certain=False` if a copy of this store may have gone
         higher."""
         if not certain:

@@ -45,7 +45,7 @@ class Usage(msgspec.Struct, frozen=True):
         return self.table_bytes + self.log_bytes
 
 
-class Room(msgspec.Struct, frozen=True):
+class DiskRoom(msgspec.Struct, frozen=True):
     """The size and the free space of the file system that holds a store."""
 
     disk_bytes: int

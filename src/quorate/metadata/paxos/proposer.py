@@ -82,7 +82,7 @@ class Proposer:
         """The proposed ring. It is replaced if a promise reports an earlier vote."""
         self.outcome: Outcome | None = None
         self._promises: dict[int, Accepted | None] = {ballot.member: own}
-        self._assents: list[int] | None = None
+        self._accepting_voters: list[int] | None = None
         """The voters that have accepted `value`. None during phase 1."""
         self._refusals: list[int] = []
         self._abstainers: list[int] = []
@@ -104,25 +104,29 @@ class Proposer:
         if isinstance(reply, Refusal):
             return self._on_refusal(sender, reply)
         if isinstance(reply, Promise):
-            if self._assents is None and sender not in self._promises and self._plausible(reply.accepted):
+            if (
+                self._accepting_voters is None
+                and sender not in self._promises
+                and self._is_possible_vote(reply.accepted)
+            ):
                 self._promises[sender] = reply.accepted
                 return self._promised()
-        elif self._assents is not None and sender not in self._assents:
+        elif self._accepting_voters is not None and sender not in self._accepting_voters:
             assert isinstance(reply, Assent)
-            self._assents.append(sender)
-            if len(self._assents) >= majority(self.base.voters):
+            self._accepting_voters.append(sender)
+            if len(self._accepting_voters) >= majority(self.base.voters):
                 self.outcome = Outcome(End.DECIDED, self._highest, self.value)
         return []
 
     @property
     def has_proposed(self) -> bool:
         """True once a value has been sent to the voters. Until then, the attempt cannot lead to a decision."""
-        return self._assents is not None
+        return self._accepting_voters is not None
 
     @property
     def awaits_votes(self) -> bool:
         """True while this attempt has sent `Accept` and is still waiting for votes."""
-        return self._assents is not None and self.outcome is None
+        return self._accepting_voters is not None and self.outcome is None
 
     def on_timeout(self) -> None:
         if self.outcome is None:
@@ -132,15 +136,15 @@ class Proposer:
         if len(self._promises) < majority(self.base.voters):
             return []
         self.value = chosen(self._promises, self.value)
-        self._assents = []
+        self._accepting_voters = []
         return [(voter, self._question(None)) for voter in self.base.voters]
 
     def _question(self, catch_up: RingValue | None) -> Prepare | Accept:
-        if self._assents is None:
+        if self._accepting_voters is None:
             return Prepare(self.base.id, self.ballot, catch_up)
         return Accept(self.base.id, self.ballot, self.value, catch_up)
 
-    def _plausible(self, accepted: Accepted | None) -> bool:
+    def _is_possible_vote(self, accepted: Accepted | None) -> bool:
         """False if the earlier vote that a promise reports is impossible: its ballot is too high, or its ring
         invalid."""
         return accepted is None or (accepted.ballot < self.ballot and not succession_fault(self.base, accepted.value))

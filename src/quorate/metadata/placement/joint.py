@@ -167,7 +167,7 @@ class JointPlacements:
         """Return the preference lists of (sources, destinations) for each data transfer that the plan needs."""
         kept = self._kept_after(scheme)
         found = [self._copy_lists(scheme, one) or self._serving_lists(scheme, one) for one in kept]
-        found += [(self._before.of(one), self._after.of(kept[0])) for one in self._giving_up(scheme)]
+        found += [(self._before.of(one), self._after.of(kept[0])) for one in self._regions_giving_up(scheme)]
         return found + [lists for one in self._copy_regions(scheme)[1] if (lists := self._copy_lists(scheme, one))]
 
     def _copy_regions(self, scheme: Scheme) -> tuple[list[str], list[str]]:
@@ -196,7 +196,7 @@ class JointPlacements:
         regions = self._after.storing_regions(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
-    def _giving_up(self, scheme: Scheme) -> list[str]:
+    def _regions_giving_up(self, scheme: Scheme) -> list[str]:
         """Return the regions that stop storing these buckets or stop being first. The new first region copies from
         them."""
         return [*self._dropping_regions(scheme), *self._former_first(scheme)]
@@ -277,7 +277,7 @@ class JointPlacements:
         read = before_lists.of(old, of_before) if self.reads_before else after_lists.of(new, of_after)
         first = self._first_sides(partitions, scheme)
         if self.transition is None or self.connecting:
-            far, all_replicas = self._elsewhere(partitions, scheme, read.replicas)
+            far, all_replicas = self._remote_replicas(partitions, scheme, read.replicas)
             copies = self._near_copies(scheme, all_replicas, read.replicas)
             own = read.replicas
             return JointPlacement(own, (own,), own, read.fallbacks, far, all_replicas, copies=copies, first_sides=first)
@@ -290,10 +290,10 @@ class JointPlacements:
             write_replicas = tuple(dict.fromkeys((*write_replicas, *before, *after)))
         last = [number for number in self._last_resort if number not in write_replicas and self._is_near(number)]
         fallbacks = [number for number in read.fallbacks if number not in write_replicas and number not in last]
-        far, all_replicas = self._elsewhere(partitions, scheme, write_replicas)
+        far, all_replicas = self._remote_replicas(partitions, scheme, write_replicas)
         given_up: list[tuple[int, ...]] = []
         if self._region == self._after.storing_regions(of_after, regions_kept(scheme)[1])[0]:
-            given_up = [self._before.of(one).replicas(old, of_before) for one in self._giving_up(scheme)]
+            given_up = [self._before.of(one).replicas(old, of_before) for one in self._regions_giving_up(scheme)]
             if 2 * sum(number in self.transition.stopped for number in before) > len(before):
                 given_up += [self._before.of(one).replicas(old, of_before) for one in self._copy_regions(scheme)[0]]
         copy_change = None
@@ -337,7 +337,7 @@ class JointPlacements:
         """True if the member is in the region from which these placements are seen."""
         return len(self._regions) == 1 or self.ring.member(number).region == self._region
 
-    def _elsewhere(
+    def _remote_replicas(
         self, partitions: tuple[int, int], scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
         """Return a partition's replicas in other regions, grouped by region, and its replicas in all regions."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketProperties, BucketTable
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
 from quorate.metadata.contents import ClusterMetadata
@@ -78,7 +78,7 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         )
     if stopped:
         return
-    raise CallerError(f"{text}. First run `quorate bucket set {bucket_argument(name)} regions={target or FOLLOW}`")
+    raise CallerError(f"{text}. First run `quorate bucket set {bucket_argument(name)} regions={target or USE_DEFAULT}`")
 
 
 def _buckets_without_region(present: ClusterMetadata, after: Side, table: BucketTable) -> list[BucketRegions]:
@@ -102,7 +102,7 @@ def check_unnamed(region: str, table: BucketTable) -> None:
         if region in properties.region_names:
             raise CallerError(
                 f"a bucket's `regions` setting includes {region}. First run `quorate bucket set "
-                f"{bucket_argument(name)} regions={FOLLOW}`, and name the region again afterwards"
+                f"{bucket_argument(name)} regions={USE_DEFAULT}`, and name the region again afterwards"
             )
 
 

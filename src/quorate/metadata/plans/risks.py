@@ -37,7 +37,7 @@ class Risk(msgspec.Struct, frozen=True):
     """True if the bucket already refuses requests, and will until an operator acts."""
 
 
-def refused_for_good(metadata: ClusterMetadata) -> list[Risk]:
+def permanently_refused(metadata: ClusterMetadata) -> list[Risk]:
     """Return the buckets whose r or w exceeds the number of members, now or after the current plan."""
     ring, quorums = metadata.ring, metadata.quorums()
     left = nodes_of_largest(ring.members if ring.transition is None else ring.transition.after.members)
@@ -67,7 +67,7 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
     seen = [placements] if len(regions) == 1 else [JointPlacements(ring, region) for region in regions]
     copies = copies_for(hosts_of(metadata.ring.members))
     crowds: dict[Scheme, tuple[int, str]] = {}
-    found = refused_for_good(metadata)
+    found = permanently_refused(metadata)
     refused = {risk.bucket: True for risk in found}
     quorums = metadata.quorums()
     for name, quorum in quorums.items():

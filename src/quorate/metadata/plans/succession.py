@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
-from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketTable, copies_for
+from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketTable, copies_for
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
@@ -64,7 +64,7 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
     Resetting the default n recomputes it from the current number of hosts, which may lower it.
     """
     table = present.buckets
-    if bucket == DEFAULTS and changes.get("n") == FOLLOW:
+    if bucket == DEFAULTS and changes.get("n") == USE_DEFAULT:
         table = replace(table, copies=copies_for(hosts_of(present.ring.members)))
     return table.changed(bucket, changes)
 

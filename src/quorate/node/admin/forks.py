@@ -49,7 +49,7 @@ class RingForks(Component):
         self._buckets = buckets
         self._waiting: list[RingValue] = []
 
-    def keep_both(self, other: RingValue) -> None:
+    def queue_merge(self, other: RingValue) -> None:
         """Queue the forked ring `other` to be merged into this node's ring. Raises `PeerError` if it is invalid."""
         present = self._rings.chain.confirmed
         of_value(other)
@@ -60,9 +60,9 @@ class RingForks(Component):
             return
         self._waiting.append(other)
         if len(self._waiting) == 1:
-            run(self._keep_both())
+            run(self._merge_queued())
 
-    async def _keep_both(self) -> None:
+    async def _merge_queued(self) -> None:
         while self._waiting:
             other = self._waiting[0]
             log.warning("two different rings were decided as version %d; their changes are merged", other.version)

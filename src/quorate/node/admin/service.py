@@ -79,7 +79,7 @@ class RingService(Component):
         self.users = UserChanges(node, decisions)
         self.bucket_epochs = BucketEpochChanges(node, decisions, self._survey)
         self.levels = LevelChanges(node, decisions)
-        node.rings.on_fork = RingForks(node, decisions, self.buckets).keep_both
+        node.rings.on_fork = RingForks(node, decisions, self.buckets).queue_merge
         self.departure = Departure(node, on_departed)
         node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied.on_connected
         register_paxos(node.peers.dispatch, node.rings, decisions, self._recovery)

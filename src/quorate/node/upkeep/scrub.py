@@ -39,7 +39,7 @@ class Scrub(Component):
         self._sweep, self._strays = sweep, strays
         self.schedule = ScrubSchedule(node, b"scrub")
         self._failed_at: bytes | None = None
-        self._one_kept = self._keeping_one()
+        self._scrubbed_lww_buckets = self._lww_buckets()
         self.passes = 0
         self.on_pass: Callable[[int], None] = lambda size_bytes: None
         """Called after each pass with the size of all keys and records."""
@@ -93,12 +93,12 @@ class Scrub(Component):
     async def _walk(self, keys: Range, pace: Pace | None = None) -> None:
         """Scrub the records in a range. Raises `StorageError`."""
         async for chunk in self._streamer.snapshot(keys, pace):
-            for key in self._sweep.review(chunk):
+            for key in self._sweep.due_records(chunk):
                 self._storage.due_keys.add(key)
             self._storage.due_keys.commit()
             await self._strays.clear(chunk)
 
-    def _keeping_one(self) -> list[bytes]:
+    def _lww_buckets(self) -> list[bytes]:
         """The last-write-wins buckets. `DEFAULTS` stands for all buckets without a setting of their own."""
         found = self._view.metadata.buckets.all_properties()
         return [bucket for bucket, properties in found.items() if properties.conflicts == "lww"]
@@ -117,7 +117,7 @@ class Scrub(Component):
     def on_ring(self) -> None:
         if self._view.ring.transition is not None:
             return
-        before, self._one_kept = self._one_kept, self._keeping_one()
-        changed = [bucket for bucket in self._one_kept if bucket not in before]
+        before, self._scrubbed_lww_buckets = self._scrubbed_lww_buckets, self._lww_buckets()
+        changed = [bucket for bucket in self._scrubbed_lww_buckets if bucket not in before]
         if changed:
             run(self._drop_siblings(changed))

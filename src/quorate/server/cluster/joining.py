@@ -46,7 +46,7 @@ from quorate.node.admin.plans.candidates import as_member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
 from quorate.server.cluster.identity import NewMembership, addresses_of_new, given_cluster
-from quorate.server.cluster.waiting_health import health_answered
+from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
 from quorate.server.network.certificates import ClientTls, peer_tls
@@ -90,7 +90,7 @@ def wait_to_be_joined(
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = Waiting(application, EventWriter(candidacy.name).emit)
         address = addresses_of_new(configuration, application.settings.password)[0]["http"]
-        async with health_answered(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
+        async with serve_health_checks(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
             return await waiting.run(stopping)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -260,7 +260,7 @@ class Waiting:
                     if address not in self._ask_tasks:
                         self._ask_tasks[address] = asyncio.create_task(self._ask(address))
                 await unless_stopped(self._wake, stopping, CANDIDACY_INTERVAL_MS / 1000)
-                self._report_founders()
+                self._log_founders()
         finally:
             tasks = list(self._ask_tasks.values())
             for task in tasks:
@@ -367,7 +367,7 @@ class Waiting:
         log.info("creating cluster %s with %s", cluster.cluster_id, ", ".join(member.name for member in members))
         self._become_member(members[0], cluster, newborn=True)
 
-    def _report_founders(self) -> None:
+    def _log_founders(self) -> None:
         if self._has_answer or self._finished:
             return
         if self._other_secret:

@@ -48,7 +48,7 @@ _ROUTES: Final = tuple(route if route in HEALTH else replace(route, handler=_not
 
 
 @asynccontextmanager
-async def health_answered(address: str, tls: ClientTls | None, doing: Callable[[], str]) -> AsyncIterator[None]:
+async def serve_health_checks(address: str, tls: ClientTls | None, doing: Callable[[], str]) -> AsyncIterator[None]:
     """Serve health checks on the HTTP port `address` while the block runs. Raises `StartupError`.
 
     `doing` returns the end of the sentence "This node is …".

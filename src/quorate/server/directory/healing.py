@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.adapters.runtime.threads import in_thread
-from quorate.adapters.storage.directory_check import broken_files, put_back
+from quorate.adapters.storage.directory_check import broken_files, restore_deleted_table
 from quorate.adapters.storage.failures import open_error
 from quorate.adapters.storage.log_sync import Deliver
 from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -57,7 +57,7 @@ class StoreHealing:
         self._path = path
         self._damaged_path = path / DAMAGED_NAME
         self._rebuilds_s: list[float] = []
-        self._obstacle = ""
+        self._rebuild_obstacle = ""
         """The reason why the store cannot be rebuilt, or empty."""
         self.is_only_member = False
         """True if the cluster has no other member."""
@@ -84,14 +84,14 @@ class StoreHealing:
         help."""
         self.found = ""
         self._check_rate()
-        if self._obstacle:
-            raise StartupError(f"{damage} (It cannot be rebuilt: {self._obstacle}.)") from damage
+        if self._rebuild_obstacle:
+            raise StartupError(f"{damage} (It cannot be rebuilt: {self._rebuild_obstacle}.)") from damage
         log.error("rebuilding the damaged store in %s: %s", self._path, damage.reason)
         try:
             count, gaps = salvage(self._path, self._check_ledger)
         except (StorageError, OSError) as error:
             # The rebuild has failed, but the node still starts if the damaged store can be opened.
-            self._obstacle = str(error)
+            self._rebuild_obstacle = str(error)
             return
         self._rebuilds_s = [*self._rebuilds_s[1 - REBUILDS_MAX :], time.time()]
         log.warning("rebuilt the store: %d entries were kept, and %d ranges of keys were unreadable", count, len(gaps))
@@ -132,7 +132,7 @@ class StoreHealing:
                 if not before:
                     log.error("%s", damage.notice)
                 # Act only when the damage is seen twice, because RocksDB may have been replacing a file the first time.
-                elif not self._obstacle:
+                elif not self._rebuild_obstacle:
                     self.found = found
                     stopping.set()
                     return None
@@ -146,18 +146,20 @@ class StoreHealing:
     async def _damage(self, engine: RocksDbEngine) -> str:
         database, tables = self._path / DATABASE_NAME, engine.tables()
         broken = await in_thread(broken_files, database, tables)
-        engine.check_place()
+        engine.check_directory()
         for name in broken:
             if name in tables and name not in engine.tables():
                 continue  # A compaction has replaced this file since it was listed.
-            if name not in tables or not await in_thread(put_back, database / name):
+            if name not in tables or not await in_thread(restore_deleted_table, database / name):
                 return f"{name} is missing or truncated"
             log.error("%s was deleted, and has been written again from the open file", database / name)
         return engine.damage
 
     def _damage_notice(self, found: str) -> str:
-        if self._obstacle:
-            return f"the store is damaged ({found}), and cannot be rebuilt: {self._obstacle}. Fix that and restart"
+        if self._rebuild_obstacle:
+            return (
+                f"the store is damaged ({found}), and cannot be rebuilt: {self._rebuild_obstacle}. Fix that and restart"
+            )
         return f"the store is damaged ({found}). The node restarts to rebuild it"
 
     async def _clean_damaged_files(self, node: Node, bootstrapping: bool) -> str:
@@ -177,7 +179,7 @@ class StoreHealing:
 
     def _check_rate(self) -> None:
         if len(self._rebuilds_s) >= REBUILDS_MAX and time.time() - self._rebuilds_s[0] < REBUILDS_PERIOD_S:
-            self._obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
+            self._rebuild_obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 
     def _check_ledger(self, snapshot: Snapshot) -> None:
         """Refuse to rebuild a single node's store if its ring is unreadable. No other member has its buckets and

@@ -166,7 +166,7 @@ class ClientTls:
             )
         return fault
 
-    def obey(self, reloading: ConfigurationReloader, resp: RespServer, http: HttpServer) -> None:
+    def follow_settings(self, reloading: ConfigurationReloader, resp: RespServer, http: HttpServer) -> None:
         """Register with `reloading`, so that changes of the TLS settings reach both servers."""
 
         def apply(configuration: NodeConfiguration) -> None:
@@ -207,9 +207,9 @@ class ClientTls:
 
     def follow_files(self, tasks: Tasks) -> None:
         """Start a task that reloads changed certificate files, and warns before the certificate expires."""
-        tasks.add("client-certificate", self._follow, 0)
+        tasks.add("client-certificate", self._reload_if_changed, 0)
 
-    async def _follow(self) -> float:
+    async def _reload_if_changed(self) -> float:
         self._warn()
         if await self._files.changed():
             self.reload()
@@ -258,9 +258,9 @@ class PeerCertificate:
 
     def follow_files(self, tasks: Tasks) -> None:
         if self._configuration.peer_certificate:
-            tasks.add("peer-certificate", self._follow, CHECK_INTERVAL_MS)
+            tasks.add("peer-certificate", self._reload_if_changed, CHECK_INTERVAL_MS)
 
-    async def _follow(self) -> float:
+    async def _reload_if_changed(self) -> float:
         if await self._files.changed():
             self.reload()
         return CHECK_INTERVAL_MS

@@ -18,7 +18,7 @@ from quorate.api.http.problems import Problem, raw_answer
 from quorate.api.http_server import HttpServer
 from quorate.api.resp import replies
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import has_all
+from quorate.api.sockets import has_sent_all
 from quorate.base.errors import StartupError
 from quorate.base.limits import TLS_HANDSHAKES_MAX
 from quorate.server.addresses import parse_address
@@ -90,7 +90,7 @@ def bind(address: str, what: str) -> socket.socket:
         listener.setblocking(False)
     except OSError as error:
         listener.close()
-        raise StartupError(f"cannot listen for {what}s on {address}: {_words(error, port)}") from None
+        raise StartupError(f"cannot listen for {what}s on {address}: {_bind_error_text(error, port)}") from None
     return listener
 
 
@@ -100,7 +100,7 @@ def check_free(addresses: Mapping[str, str]) -> None:
         bind(address, "HTTP client" if kind == "http" else kind).close()
 
 
-def _words(error: OSError, port: int) -> str:
+def _bind_error_text(error: OSError, port: int) -> str:
     if error.errno == errno.EADDRINUSE:
         command = command_that_shows_listener(port)
         return f"port {port} is in use; stop what uses it (`{command}` names it), or use another port"
@@ -140,7 +140,7 @@ async def drain(server: RespServer | HttpServer) -> None:
 
     def waiting() -> int:
         there = server.clients if isinstance(server, HttpServer) else server.connections.values()
-        return sum(not has_all(client.transport) for client in there)
+        return sum(not has_sent_all(client.transport) for client in there)
 
     log.info("stopping: %d %s are connected", len(clients), what)
     server.close()

@@ -100,7 +100,7 @@ class Compactor:
             if requested != self._served:
                 self._compact(self._show, lambda: True)
             elif not self._has_failed():
-                self._tidy()
+                self._compact_if_due()
         except StorageError as error:
             if requested != self._served:
                 self._show({"state": "failed", "reason": str(error)})
@@ -112,7 +112,7 @@ class Compactor:
     def _show(self, figures: dict[str, Any]) -> None:
         self._figures = figures
 
-    def _tidy(self) -> None:
+    def _compact_if_due(self) -> None:
         sweep, usage = self._sweep, self._space.usage()
         is_idle = usage.writes - self.usage.writes <= IDLE_WRITES_MAX
         if usage.log_bytes > (LOG_BYTES_IDLE_MAX if is_idle else LOG_BYTES_BUSY_MAX):

@@ -34,7 +34,7 @@ def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConf
     instead, because it may have joined later, or names may not resolve yet.
     """
     if not configuration.peers:
-        return _towards_members(configuration) if is_new and configuration.join else configuration
+        return _interface_for_members(configuration) if is_new and configuration.join else configuration
     try:
         entry = own_entry(configuration)
     except StartupError:
@@ -45,7 +45,7 @@ def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConf
     return replace(_with_default_listen(configuration, _listen_host(host), port, host), peer_advertise=entry)
 
 
-def _towards_members(configuration: NodeConfiguration) -> NodeConfiguration:
+def _interface_for_members(configuration: NodeConfiguration) -> NodeConfiguration:
     hosts = [address for peer in configuration.join for address in _resolve_host(parse_address(peer, "join")[0])]
     own = next(filter(None, map(_source, hosts)), "")
     return configuration if not own or is_loopback(own) else _with_default_listen(configuration, own, PEER_PORT, own)
@@ -80,7 +80,7 @@ def own_entry(configuration: NodeConfiguration) -> str:
                 f"{listed}"
             )
         return configuration.peer_advertise
-    found = [entry for entry in entries if _is_here(entry, configuration.peer_listen)]
+    found = [entry for entry in entries if _is_local_address(entry, configuration.peer_listen)]
     if len(found) > 1:
         raise StartupError(
             f"several entries of --peers are this machine: {', '.join(found)}. Choose this node's entry with "
@@ -94,7 +94,7 @@ def own_entry(configuration: NodeConfiguration) -> str:
     return found[0]
 
 
-def _is_here(entry: str, peer_listen: str) -> bool:
+def _is_local_address(entry: str, peer_listen: str) -> bool:
     host, port = parse_address(entry, "peers")
     addresses = _resolve_host(host)
     if peer_listen:

@@ -210,13 +210,13 @@ class ElementEvent:
         if string is not None:
             siblings = self._siblings_with(string)
         elif spared:
-            siblings = self._naming_taken(spared) if self.names_taken() else spared
+            siblings = self._with_taken_names(spared) if self.names_taken() else spared
         elif not lives and not expired:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if elements or expired else self.time)
             if self.names_taken() or (elements and self._clears_names()):
-                siblings = self._naming_taken(siblings)
+                siblings = self._with_taken_names(siblings)
         values = tuple(sorted(elements + expired, key=place_of)) if expired else elements
         boundaries = self._boundaries_after(keeps_from) if found.expired else []
         if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
@@ -277,7 +277,7 @@ class ElementEvent:
         new = update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
         return with_needed_retries(new, self.now_ms, self.rules)
 
-    def _naming_taken(self, siblings: list[Sibling]) -> list[Sibling]:
+    def _with_taken_names(self, siblings: list[Sibling]) -> list[Sibling]:
         """`siblings`, with the put ids in `taken` added to their `ended` lists. A new tombstone carries the ids only if
         no sibling holds a value, because the tombstone could win over that value."""
         shown = without_losers(siblings)

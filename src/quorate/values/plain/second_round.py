@@ -87,7 +87,7 @@ def conflict_report(
     first reached it, or None if that is unknown.
     """
     if flags & FLAG_CHANGES_ELEMENTS:
-        return None if merged is own and not _drops_a_ttl(own, held) else (context_of(merged), body)
+        return None if merged is own and not _drops_ttl(own, held) else (context_of(merged), body)
     if len(own.siblings) != 1:
         return None
     if flags & FLAG_KEEPS_ELEMENTS:
@@ -113,7 +113,7 @@ def _may_be_built_on(own: Sibling, held: Record, last_write_wins: bool) -> bool:
     return bool(held.siblings) and winner(held.siblings).dot == own.dot and latest_time(held.elements) > own.time
 
 
-def _drops_a_ttl(own: Record, held: Record) -> bool:
+def _drops_ttl(own: Record, held: Record) -> bool:
     """True if the new record `own` drops a string in `held` whose TTL may have changed without the writer seeing it."""
     for sibling in held.siblings:
         has_ttl = sibling.kind >= EXPIRY_CHANGED or (sibling.expiry_ms > 0 and sibling.kind != TOMBSTONE)

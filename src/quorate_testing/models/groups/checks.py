@@ -1,4 +1,4 @@
-"""Checks the model: `Promises` sees only clients' replies, and `Invariants` also sees messages and disks.
+"""Checks the model: `ReplyChecker` sees only clients' replies, and `Invariants` also sees messages and disks.
 
 Most broken invariants reach a client only after several more faults, so the second check finds them much sooner.
 """
@@ -37,7 +37,7 @@ class _AnsweredRequest(NamedTuple):
     """Requests with higher numbers began after this reply."""
 
 
-class Promises:
+class ReplyChecker:
     """Requests are atomic, run at most once, and fit one order on each key that agrees with real time.
 
     A reply constrains all later replies, with one exception: it was not synced, and either every replica that
@@ -52,17 +52,17 @@ class Promises:
     def on_given_up(self, node: int) -> None:
         """Note that a node counts towards majorities without the writes that it has lost."""
         self._given_up[node] = list(self._lost[node])
-        self._answered_requests = [one for one in self._answered_requests if self._binds(one.reply)]
+        self._answered_requests = [one for one in self._answered_requests if self._constrains_later_replies(one.reply)]
 
     def on_lost(self, node: int, writes: range) -> None:
         """Note that a failure has undone these writes to a node's disk."""
         self._lost[node].append(writes)
-        self._answered_requests = [one for one in self._answered_requests if self._binds(one.reply)]
+        self._answered_requests = [one for one in self._answered_requests if self._constrains_later_replies(one.reply)]
 
     def on_reply(self, reply: Reply, newest_request: int) -> None:
         """Check a message against the durable entries. Raises `Violation`."""
         _check_whole(reply.request, reply.values)
-        binds = self._binds(reply)
+        binds = self._constrains_later_replies(reply)
         for earlier in self._answered_requests:
             for key in reply.values.keys() & earlier.reply.values.keys():
                 value, before = reply.values[key], earlier.reply.values[key]
@@ -73,7 +73,7 @@ class Promises:
         if binds:
             self._answered_requests.append(_AnsweredRequest(reply, newest_request))
 
-    def _binds(self, reply: Reply) -> bool:
+    def _constrains_later_replies(self, reply: Reply) -> bool:
         kept = (all(write not in lost for lost in self._lost[node]) for node, write in reply.holders.items())
         given_up = (write in lost for node, write in reply.holders.items() for lost in self._given_up[node])
         return reply.request.synced or (any(kept) and not any(given_up))

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import product
 
-from quorate_testing.models.groups.checks import Invariants, Promises, Violation
+from quorate_testing.models.groups.checks import Invariants, ReplyChecker, Violation
 from quorate_testing.models.groups.protocol import Disk, Group, Message, Node, Reply, Request, Ring, Term, newest
 
 KEYS = range(8)
@@ -51,7 +51,7 @@ class World:
         self.isolated: set[int] = set()
         self.open: dict[int, Request] = {}
         self.requests = self.proposals = 0
-        self.promises, self.invariants = Promises(), Invariants()
+        self.promises, self.invariants = ReplyChecker(), Invariants()
         self.seen: Counter[str] = Counter()
 
     def run(self) -> None:
@@ -60,7 +60,7 @@ class World:
         weights: dict[Callable[[Node], None], float] = {
             self.forward: 30,
             self.lead: 4,
-            self.duel: choice([0.5, 4, 12]),
+            self.race_leaders: choice([0.5, 4, 12]),
             self.release: choice([3, 10]),
             self.sync: choice([1, 6]),
             self.checkpoint: 3,
@@ -230,7 +230,7 @@ class World:
             if self.rng.random() < 0.05:
                 break
 
-    def duel(self, node: Node) -> None:
+    def race_leaders(self, node: Node) -> None:
         """Take over although there may be a leader, and run a request on the old leader at the same time."""
         for group in self._groups_of(node):
             node.take_over(group)

@@ -90,7 +90,7 @@ class BucketSimulation:
         """The edition that a rollback returns to."""
         self._versions: dict[int, int] = {}
         """The newest ring version that each member was seen to use."""
-        self._orders_given = 0
+        self._changes_requested = 0
         self._returned_us = math.inf
         """When the operator's last change was reported as done."""
         self._is_requesting = False
@@ -129,7 +129,7 @@ class BucketSimulation:
             violations=self.all_violations()[:VIOLATIONS_MAX],
             reached=self.cluster.counters(),
             nodes=len(self.cluster.machines),
-            occurred=list(self._fault_context.happened),
+            occurred=list(self._fault_context.injected_names),
         )
 
     # The operator.
@@ -150,7 +150,7 @@ class BucketSimulation:
         self._previous = None if order == "delete" else present.edition
         model.periods.append(Period(edition, self.loop.now_us))
         self._fault_context.trace_action(None, "operator", f"{order}: edition {edition}")
-        self._order("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
+        self._request_change("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
         if self._returned_us < math.inf:
             self._write_late(cut_off, number)
         version = self._entry().changed
@@ -174,11 +174,11 @@ class BucketSimulation:
     def _check_single_keys(self) -> None:
         self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
 
-    def _order(self, step: BucketEpochStep | None, staged: int) -> None:
+    def _request_change(self, step: BucketEpochStep | None, staged: int) -> None:
         """Make exactly one change to the bucket, and wait until it is decided. A `step` of None deletes the bucket."""
         before, self._returned_us = self._entry(), math.inf
-        self._orders_given += 1
-        order = self._orders_given
+        self._changes_requested += 1
+        order = self._changes_requested
 
         def is_decided() -> bool:
             return self._entry().changed > before.changed
@@ -186,7 +186,7 @@ class BucketSimulation:
         def give(node: Node, reply: Reply) -> None:
             def returned(result: Admin | Failure) -> None:
                 # A late reply may belong to a retry of an earlier change, so ignore it.
-                if isinstance(result, Admin) and order == self._orders_given:
+                if isinstance(result, Admin) and order == self._changes_requested:
                     self._returned_us = self.loop.now_us
                 reply(result)
 
@@ -205,7 +205,7 @@ class BucketSimulation:
 
     def _load(self, edition: int) -> int:
         """Stage a bucket epoch, and write some of the keys to it."""
-        self._order("stage", 0)
+        self._request_change("stage", 0)
         self._heal()
         staged = self._entry().staged or 0
         for _, key in self._rng.sample(self.names(), self.options.keys):
@@ -280,7 +280,7 @@ class BucketSimulation:
         kinds = [kind for kind in FAULTS if kind in self.options.faults]
         self._fault_context.running = True
         for place in range(self._rng.below(3) if kinds else 0):
-            kind, fault = self._rng.choice(kinds), self._fault_context.occurrence(f"f{10 * number + place}")
+            kind, fault = self._rng.choice(kinds), self._fault_context.fault_named(f"f{10 * number + place}")
             if fault and (what := self._inject[kind](fault)):
                 self._fault_context.trace_action(fault, kind, what)
         self.loop.after_ms(self._rng.uniform(400.0, 3_000.0), self._end_faults)
@@ -289,7 +289,7 @@ class BucketSimulation:
         self._fault_context.running = False
         self._links.heal()
         for number, machine in self.cluster.machines.items():
-            if machine.returns:
+            if machine.will_restart:
                 self.cluster.start(number)
 
     def _heal(self) -> None:

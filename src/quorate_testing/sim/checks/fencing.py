@@ -38,13 +38,13 @@ class FenceCheck:
         """Check at the deadline that the same process is fenced. An empty `error` means that the disk is nearly
         full."""
 
-        fillings = machine.disk.fillings
+        fillings = machine.disk.fill_count
 
         def look() -> None:
             process = machine.process
             if machine.incarnations != incarnation or process is None or not process.alive or machine.is_removed:
                 return
-            if not error and (not machine.disk.is_filled or machine.disk.fillings != fillings):
+            if not error and (not machine.disk.is_filled or machine.disk.fill_count != fillings):
                 return
             if process.paused_until_us > since_us:
                 self._expect(machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error)

@@ -33,7 +33,7 @@ def check_quorums(cluster: Cluster, history: History) -> list[Violation]:
             if cluster.machines[replicas[0]].own.region != write.region:
                 # The write's region has left, or no longer stores the bucket. Other regions get its writes later.
                 continue
-            holders = [n for n in replicas if covers(cluster.copies.knows(n, write.storage_key), dots[0])]
+            holders = [n for n in replicas if covers(cluster.copies.clock_on_disk(n, write.storage_key), dots[0])]
             needed = write.w or len(replicas) - cluster.rings.newest.r(write.storage_key) + 1
             if len(holders) < min(needed, len(replicas)):
                 message = f"write #{write.number} of {write.storage_key!r} was acknowledged with w={write.w}, and of"

@@ -78,12 +78,12 @@ def check_sessions(
     """
     findings = SessionFindings()
     for part in history.by_region():
-        _Quorums(part, observer, n, tombstones, quorum_min, findings).check()
-    _Causality(history, observer, findings).check(finals or {})
+        _QuorumGuarantees(part, observer, n, tombstones, quorum_min, findings).check()
+    _CausalityGuarantees(history, observer, findings).check(finals or {})
     return findings
 
 
-class _Losses:
+class _LossTimes:
     """The times at which faults may have destroyed data, for all keys and for single keys."""
 
     def __init__(self, times_us: list[int], key_times_us: Mapping[bytes, list[int]]) -> None:
@@ -128,7 +128,7 @@ class _AckedDots:
         return 0
 
 
-class _Quorums:
+class _QuorumGuarantees:
     """Checks read-your-writes and monotonic-reads for each session and key, in time order."""
 
     def __init__(
@@ -146,8 +146,8 @@ class _Quorums:
         self._quorum_min = quorum_min
         self._quorums_change = quorum_min > 1
         self._findings = findings
-        self._losses = _Losses(history.losses_us, history.key_losses_us)
-        self._any_losses = _Losses([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
+        self._losses = _LossTimes(history.losses_us, history.key_losses_us)
+        self._any_losses = _LossTimes([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
         self._acked_dots: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
         """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
         self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
@@ -274,7 +274,7 @@ def _join_into(floor: VersionVector, clock: VersionVector) -> None:
             floor[actor] = counter
 
 
-class _Past(NamedTuple):
+class _CausalPast(NamedTuple):
     """The causal past of an actor's first events: the join of their contexts."""
 
     clock: VersionVector
@@ -283,16 +283,16 @@ class _Past(NamedTuple):
     """Number of these events that had an explicit context, and how many of those contexts came from a put."""
 
 
-NO_PAST: Final = _Past({}, 0, 0)
+NO_PAST: Final = _CausalPast({}, 0, 0)
 
 Events = dict[Actor, list[tuple[int, WriteEntry]]]
 """For each actor, (counter, write) of its writes with an explicit context, ordered by counter."""
 
 
-def _pasts_of(events: list[tuple[int, WriteEntry]]) -> list[_Past]:
+def _pasts_of(events: list[tuple[int, WriteEntry]]) -> list[_CausalPast]:
     """Return the causal past of each of an actor's events, including all earlier events. The last entry also applies to
     all later counters."""
-    pasts: list[_Past] = []
+    pasts: list[_CausalPast] = []
     joined: VersionVector = {}
     past = NO_PAST
     from_puts = 0
@@ -300,12 +300,12 @@ def _pasts_of(events: list[tuple[int, WriteEntry]]) -> list[_Past]:
         pasts.extend([past] * (counter - len(pasts)))
         joined = join(joined, write.context or {})
         from_puts += write.context_source == "put"
-        past = _Past(joined, index + 1, from_puts)
+        past = _CausalPast(joined, index + 1, from_puts)
     pasts.append(past)
     return pasts
 
 
-class _Causality:
+class _CausalityGuarantees:
     """Checks monotonic-writes and writes-follow-reads: every reply and final record covers its causal past."""
 
     def __init__(self, history: History, observer: Observer, findings: SessionFindings) -> None:

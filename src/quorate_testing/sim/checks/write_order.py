@@ -71,7 +71,7 @@ def check_write_order(
 
     `finals` has the final record of each key. Reads and writes with an r or w below `quorum_min` are exempt.
     """
-    check = _Check(history, observer, n)
+    check = _WriteOrderCheck(history, observer, n)
     for key, mine in writes.items():
         sure = [one for one in mine if one.strict and one.acks and one.w >= quorum_min]
         check.successors[key] = ReplacingWrites([one for one in sure if one.context is None or last_write_wins(key)], n)
@@ -92,7 +92,7 @@ def check_write_order(
     return check.violations, check.asked
 
 
-class _Check:
+class _WriteOrderCheck:
     def __init__(self, history: History, observer: Observer, n: int) -> None:
         self._history = history
         self._n = n

@@ -74,7 +74,7 @@ class Machine:
         """True if the node has reported that it accepts requests."""
         self.lost_us = -1
         """When the disk last lost data that its durability mode does not protect. -1 if it never did."""
-        self.forgetful = False
+        self.ring_votes_lost = False
         """True if its votes were wiped with its disk, and their recovery has not been confirmed."""
         self.votes_lost = False
         """True if it may have lost its promises and accepted values for `conflicts=none` keys."""
@@ -88,7 +88,7 @@ class Machine:
         """For each damaged key: when a bit was last flipped, and the damaged bytes."""
 
     @property
-    def returns(self) -> bool:
+    def will_restart(self) -> bool:
         """True if the process is down, and will be restarted automatically."""
         return not self.up and (self.left_with_data or not self.is_removed)
 
@@ -336,7 +336,7 @@ class Cluster:
         if self.defaults.durability == "os":
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
-        machine.forgetful = True  # It counts as having lost votes until its peers confirm otherwise.
+        machine.ring_votes_lost = True  # It counts as having lost votes until its peers confirm otherwise.
         return machine.disk.lose_power(loses_all)
 
     def wipe(self, number: int) -> None:
@@ -344,7 +344,7 @@ class Cluster:
         machine = self.machines[number]
         self._end(machine, silently=False)
         machine.lost_us = self.loop.now_us
-        machine.forgetful = machine.emptied = machine.votes_lost = True
+        machine.ring_votes_lost = machine.emptied = machine.votes_lost = True
         self.rings.forget(number)
         machine.disk.wipe()
         machine.damaged.clear()
@@ -355,7 +355,7 @@ class Cluster:
         if machine.up:
             self._end(machine, silently=False)
         machine.lost_us = self.loop.now_us
-        machine.forgetful = machine.set_back = machine.votes_lost = True
+        machine.ring_votes_lost = machine.set_back = machine.votes_lost = True
         self.rings.forget(number)
         self.tombstones.forget(number)
         machine.disk.set_back(picture, restarted)
@@ -364,7 +364,7 @@ class Cluster:
     def damage(self, number: int, stored_key: bytes, bit: int, space: Space = Space.DATA) -> None:
         """Flip a bit of a record, or of a hint, on this machine's disk."""
         machine = self.machines[number]
-        machine.disk.flip(stored_key, bit, space)
+        machine.disk.flip_bit(stored_key, bit, space)
         if space == Space.DATA:
             machine.damaged[stored_key] = (self.loop.now_us, machine.disk.values[Space.DATA][stored_key])
             machine.votes_lost = True
@@ -399,7 +399,7 @@ class Cluster:
 
     def whole(self) -> bool:
         """True if every member is running, ready, up to date with the ring, and connected to all others."""
-        members = self.awaited()
+        members = self.awaited_members()
         for number in members:
             machine = self.machines.get(number)
             if machine is None or not machine.ready or machine.process is None:
@@ -411,7 +411,7 @@ class Cluster:
                 return False
         return True
 
-    def awaited(self) -> list[int]:
+    def awaited_members(self) -> list[int]:
         """Return the members of the newest ring that have not stopped permanently."""
         ring = self.ring
         stopped = ring.transition.stopped if ring.transition is not None else []
@@ -433,24 +433,24 @@ class Cluster:
             if number in members and machine.node is not None
         ]
 
-    def remembers(self, number: int) -> bool:
+    def has_ring_votes(self, number: int) -> bool:
         """True if this member still has its votes, so it counts when another member recovers its own."""
         machine = self.machines[number]
-        if machine.forgetful and machine.node is not None:
+        if machine.ring_votes_lost and machine.node is not None:
             rings = machine.node.rings
             if rings.may_be_restored or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
             # It trusts its empty store until it learns that other members have a longer history.
             if rings.chain.memory is Memory.FOUNDING:
                 return rings.chain.ring.version + 1 >= self.ring.version
-            machine.forgetful = False
-        return not machine.forgetful
+            machine.ring_votes_lost = False
+        return not machine.ring_votes_lost
 
     def bootstrap(self) -> dict[int, int]:
         """Return the number of partitions that each member is still bootstrapping, or 1 if it is fenced. Omits the
         others."""
         found: dict[int, int] = {}
-        for number in self.awaited():
+        for number in self.awaited_members():
             machine = self.machines[number]
             node = machine.node if machine.node is not None else None
             if node is not None and (node.bootstrap.partitions or node.read_only_mode.reason):
@@ -516,7 +516,7 @@ class Cluster:
 
     def _stored_clock(self, number: int, stored_key: bytes) -> VersionVector | None:
         """Return the clock of a key on this member's disk. None if the disk has recently lost data."""
-        return None if self.lost_recently(number, stored_key) else self.copies.knows(number, stored_key)
+        return None if self.lost_recently(number, stored_key) else self.copies.clock_on_disk(number, stored_key)
 
     def lost_recently(self, number: int, stored_key: bytes) -> bool:
         """True if this disk lost the key, or everything, so recently that older messages may still be in flight."""

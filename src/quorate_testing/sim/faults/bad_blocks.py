@@ -54,7 +54,7 @@ class BadBlocks:
         scene.history.wipes_us.append(cluster.loop.now_us)
         cluster.copies.leaving[machine.number] = True  # Other faults must not rely on this member's copies.
         machine.disk.break_block(BadBlock(space, keys, writes))
-        scene.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+        scene.undo_later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
         return f"n{machine.number}, {len(keys)} keys of {space.name}"
 
     def _check(self, machine: Machine, fault: FaultInstance) -> None:
@@ -62,7 +62,7 @@ class BadBlocks:
         if block is None or machine.is_removed:
             return
         if machine.up and not block.found_by:
-            self._fault_context.later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+            self._fault_context.undo_later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
             return
         self.heal(machine.number)
         self._fault_context.trace_action(

@@ -54,7 +54,7 @@ class BucketChanges:
             return
         self._schedule()
         self._names_given += 1
-        fault = self._faults.scene.occurrence(f"b{self._names_given}")
+        fault = self._faults.scene.fault_named(f"b{self._names_given}")
         machines = self._cluster.machines
         ready = [number for number, machine in machines.items() if machine.ready and not machine.is_removed]
         if fault is None or self._faults.skipping or not ready:

@@ -80,20 +80,20 @@ class FaultContext:
         self.may_forget: Callable[[int], bool] = lambda number: True
         """Returns True if this member may lose its votes."""
         self.counts: dict[str, int] = {}
-        self.happened: dict[str, bool] = {}
+        self.injected_names: dict[str, bool] = {}
         """Names of the faults that had an effect, in order."""
 
-    def occurrence(self, name: str) -> FaultInstance | None:
+    def fault_named(self, name: str) -> FaultInstance | None:
         """Return the fault with this name, or None if it is skipped."""
         return None if name in self._skipped else FaultInstance(name, self._streams.stream("fault", name))
 
     def trace_action(self, fault: FaultInstance | None, kind: str, what: str) -> None:
         """Record an action of `fault` in the trace. None means an action of the run itself."""
         if fault is not None:
-            self.happened[fault.name] = True
+            self.injected_names[fault.name] = True
         self._trace_fault(fault, kind, what)
 
-    def withheld(self, fault: FaultInstance, kind: str, why: str) -> None:
+    def record_withheld(self, fault: FaultInstance, kind: str, why: str) -> None:
         """Record that `fault`, or a part of it, was not injected, and why."""
         self._trace_fault(fault, f"{kind} withheld", why)
 
@@ -102,7 +102,7 @@ class FaultContext:
         line = f"{fault.name} {kind}: {what}" if fault is not None else f"{kind}: {what}"
         self._trace.event(self.cluster.loop.now_us, 0, KIND_FAULT, line.encode(), lambda: f"FAULT  {line}")
 
-    def later(self, delay_ms: float, undo: Callable[[], None]) -> None:
+    def undo_later(self, delay_ms: float, undo: Callable[[], None]) -> None:
         """Undo a fault after `delay_ms`, unless all faults have ended by then."""
         self.cluster.loop.after_ms(delay_ms, lambda: undo() if self.running else None)
 
@@ -129,7 +129,7 @@ class FaultContext:
                 if network.links[source, target].blocked:
                     network.unblock(source, target)
 
-        self.later(for_ms, heal)
+        self.undo_later(for_ms, heal)
 
     # Which data a fault may destroy.
 
@@ -149,7 +149,9 @@ class FaultContext:
             return self.can_lose_disk(workers[0])
         if MEMBERSHIP in self.enabled or PROPERTIES in self.enabled:  # Plans can put two replicas on one host.
             return False
-        if not all(map(cluster.remembers, cluster.present_machines())) or not all(map(self.can_lose_disk, workers)):
+        if not all(map(cluster.has_ring_votes, cluster.present_machines())) or not all(
+            map(self.can_lose_disk, workers)
+        ):
             return False
         return all(
             cluster.copies.can_lose(self.promised(), worker, True, self.only_synced_data_counts, lost_too=workers)
@@ -166,7 +168,7 @@ class FaultContext:
         if not any(self.register_names):
             return True
         machines = [cluster.machines[number] for number in everyone if number != victim and number in cluster.machines]
-        lost = [one for one in machines if (one.emptied or one.set_back) and not cluster.remembers(one.number)]
+        lost = [one for one in machines if (one.emptied or one.set_back) and not cluster.has_ring_votes(one.number)]
         return not lost or len(machines) - len(lost) >= majority(everyone)
 
     def _another_disk_is_wiped(self, victim: int) -> bool:
@@ -188,11 +190,11 @@ class FaultContext:
         """Cut a member's power and drop some of its unsynced data, if that is allowed now."""
         cluster = self.cluster
         if not self.may_forget(victim):
-            self.withheld(fault, "power", f"the others could not decide before n{victim} votes again")
+            self.record_withheld(fault, "power", f"the others could not decide before n{victim} votes again")
             return False
         if not self.survives_power_loss:
             if not self.can_lose(victim, wiped=False, others_may_lose_unsynced=False):
-                self.withheld(fault, "power", f"n{victim} has acknowledged data that is nowhere else")
+                self.record_withheld(fault, "power", f"n{victim} has acknowledged data that is nowhere else")
                 return False
             self.history.losses_us.append(cluster.loop.now_us)
         lost = cluster.lose_power(victim)
@@ -228,7 +230,7 @@ class FaultContext:
 def _has_votes_for(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool:
     """True if this member still has its promises and accepted values for these `conflicts=none` keys."""
     machine = cluster.machines[number]
-    if machine.votes_lost and machine.ready and machine.node is not None and cluster.remembers(number):
+    if machine.votes_lost and machine.ready and machine.node is not None and cluster.has_ring_votes(number):
         registers = machine.node.storage.registers
         machine.votes_lost = any(
             registers.abstains(key) or (key in machine.damaged and cluster.still_damaged(key)) for key in keys

@@ -153,7 +153,7 @@ class DaySkipper:
             self._skip(steps, away)
         else:
             self._note("days withheld", "a node is paused, or requests are still in flight")
-            self._bring_back(away)
+            self._restart_absent(away)
 
     def _other_nodes_are_running(self, away: Collection[int]) -> bool:
         now_us = self._cluster.loop.now_us
@@ -177,17 +177,17 @@ class DaySkipper:
         # Long enough to collect tombstones without the absent nodes, if that were allowed.
         if self._cluster.layout.regions:
             pause_ms *= 4
-        self._after(pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._bring_back(away))
+        self._after(pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._restart_absent(away))
 
-    def _bring_back(self, away: list[int]) -> None:
+    def _restart_absent(self, away: list[int]) -> None:
         """Bring back the absent nodes, as soon as their disks work."""
         machines = self._cluster.machines
         if any(machines[number].disk.is_failing for number in away):
-            self._after(POLL_MS, lambda: self._bring_back(away))
+            self._after(POLL_MS, lambda: self._restart_absent(away))
             return
         self._end()
         for number in away:
-            if machines[number].returns:
+            if machines[number].will_restart:
                 self._cluster.start(number)
         if self._on_finished is not None:
             self.running = self.skipping = True

@@ -71,11 +71,11 @@ class FailingDisks:
             machine.disk.fill(free)
             self._fault_context.cluster.on_disk_filled(machine)
         if quite and nearly:
-            self._fault_context.later(quite_ms, fill)
+            self._fault_context.undo_later(quite_ms, fill)
         elif quite:
             machine.disk.fill(0.0)
             fill()
-        self._fault_context.later(lasts_ms + quite_ms, lambda: self._end(machine, fault))
+        self._fault_context.undo_later(lasts_ms + quite_ms, lambda: self._end(machine, fault))
         room = [f"{free:.1%}"] * nearly + ["nothing"] * quite
         return f"n{machine.number}, {', then '.join(room)} is free"
 
@@ -93,7 +93,7 @@ class FailingDisks:
         if machine is None:
             return ""
         machine.disk.fail_with(StorageError(why), operations, stored)
-        self._fault_context.later(lasts_ms, lambda: self._end(machine, fault))
+        self._fault_context.undo_later(lasts_ms, lambda: self._end(machine, fault))
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
     def _end(self, machine: Machine, fault: FaultInstance) -> None:
@@ -108,7 +108,7 @@ class FailingDisks:
                 scene.cluster.kill(number)
         scene.trace_action(fault, "disk mended", f"n{number}")
         if not machine.up and not machine.held and not machine.is_removed:
-            scene.later(rng.uniform(20.0, 2_000.0), lambda: self._start(machine))
+            scene.undo_later(rng.uniform(20.0, 2_000.0), lambda: self._start(machine))
 
     def _start(self, machine: Machine) -> None:
         if not machine.up and not machine.held and not machine.is_removed:

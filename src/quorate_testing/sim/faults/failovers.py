@@ -35,11 +35,11 @@ class Failovers:
 
     def schedule_next(self) -> None:
         self._count += 1
-        fault = self._fault_context.occurrence(f"l{self._count}")
+        fault = self._fault_context.fault_named(f"l{self._count}")
         if fault is None:
-            self._fault_context.later(PAUSE_MS, self.schedule_next)
+            self._fault_context.undo_later(PAUSE_MS, self.schedule_next)
         else:
-            self._fault_context.later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
+            self._fault_context.undo_later(fault.rng.exponential(PAUSE_MS), partial(self._await_write, fault))
 
     def _writing_leaders(self) -> list[tuple[int, tuple[int, ...]]]:
         """Return (leader, voters) of each group that has followers and an undecided write."""
@@ -55,7 +55,7 @@ class Failovers:
     def _await_write(self, fault: FaultInstance) -> None:
         scene, rng, found = self._fault_context, fault.rng, self._writing_leaders()
         if not found:
-            scene.later(POLL_INTERVAL_MS, partial(self._await_write, fault))
+            scene.undo_later(POLL_INTERVAL_MS, partial(self._await_write, fault))
             return
         leader, voters = rng.choice(found)
         followers = rng.sample([voter for voter in voters if voter != leader], len(voters) - 1)
@@ -63,9 +63,9 @@ class Failovers:
         scene.trace_action(fault, FAILOVER, f"n{leader} of {voters} in {lag_ms} ms, while n{followers[0]} lags")
         strike_ms = lag_ms + UNANSWERED_MS
         scene.block([(leader, followers[0])], strike_ms + absence_ms)
-        scene.later(lag_ms, partial(scene.block, [(one, leader) for one in followers], UNANSWERED_MS + absence_ms))
-        scene.later(strike_ms, partial(self._inject, fault, leader, followers, absence_ms))
-        scene.later(strike_ms + absence_ms, self.schedule_next)
+        scene.undo_later(lag_ms, partial(scene.block, [(one, leader) for one in followers], UNANSWERED_MS + absence_ms))
+        scene.undo_later(strike_ms, partial(self._inject, fault, leader, followers, absence_ms))
+        scene.undo_later(strike_ms + absence_ms, self.schedule_next)
 
     def _inject(self, fault: FaultInstance, leader: int, followers: list[int], absence_ms: float) -> None:
         scene, cluster, rng = self._fault_context, self._cluster, fault.rng
@@ -75,4 +75,4 @@ class Failovers:
             cluster.network.reset(follower, leader)
         if rng.chance(KILLED_SHARE) and cluster.machines[leader].up:
             cluster.kill(leader)
-            scene.later(absence_ms, partial(self._processes.start, leader))
+            scene.undo_later(absence_ms, partial(self._processes.start, leader))

@@ -37,7 +37,7 @@ class HardwareFaults:
         number = rng.choice(self._fault_context.cluster.present_machines())
         by_ms = rng.choice(CLOCK_JUMPS_MS) * (1 if rng.chance(0.5) else -1)
         self._jump(number, by_ms)
-        self._fault_context.later(rng.uniform(200.0, 10_000.0), lambda: self._jump(number, -by_ms))
+        self._fault_context.undo_later(rng.uniform(200.0, 10_000.0), lambda: self._jump(number, -by_ms))
         return f"n{number} by {by_ms} ms"
 
     def _jump(self, number: int, by_ms: int) -> None:
@@ -58,7 +58,7 @@ class HardwareFaults:
             for disk in disks:
                 disk.recover()
 
-        self._fault_context.later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.undo_later(rng.uniform(500.0, 8_000.0), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
 
     def _bit_flip(self, fault: FaultInstance) -> str:
@@ -71,7 +71,7 @@ class HardwareFaults:
             number = saved[int(who * len(saved))]
             trees = self._saved_trees(number)
             key = trees[int(place * len(trees))]
-            cluster.machines[number].disk.flip(key, bit, Space.META)
+            cluster.machines[number].disk.flip_bit(key, bit, Space.META)
             return f"n{number} {key!r}"
         number = numbers[int(who * len(numbers))]
         disk = cluster.machines[number].disk

@@ -38,12 +38,12 @@ class HostFaults:
 
     def _blackout(self, fault: FaultInstance) -> str:
         """Cut the power of all machines, or of a majority."""
-        rng, members = fault.rng, self._cluster.awaited()
+        rng, members = fault.rng, self._cluster.awaited_members()
         victims = rng.sample(members, rng.choice((len(members), len(members) // 2 + 1)))
         return self._cut_power(victims, fault, first_stays_off=rng.chance(0.3))
 
     def _reboot_two(self, fault: FaultInstance) -> str:
-        members = self._cluster.awaited()
+        members = self._cluster.awaited_members()
         if len(members) < 2 or not self._cluster.whole():
             return ""
         return self._cut_power(fault.rng.sample(members, 2), fault, first_stays_off=True)
@@ -52,7 +52,7 @@ class HostFaults:
         """Cut the victims' power, unless a store is bootstrapping: a power cut on top of a lost disk needs an
         operator."""
         scene, cluster = self._fault_context, self._cluster
-        if cluster.bootstrap() or not all(map(cluster.remembers, cluster.awaited())):
+        if cluster.bootstrap() or not all(map(cluster.has_ring_votes, cluster.awaited_members())):
             return ""
         victims = [victim for victim in victims if cluster.machines[victim].up]
         for place, victim in enumerate(victims):
@@ -61,7 +61,7 @@ class HostFaults:
             if cluster.lose_power(victim):
                 scene.history.unsynced_losses_us.append(cluster.loop.now_us)
             absence_ms = fault.rng.uniform(*(LONG_ABSENCE_MS if first_stays_off and not place else SHORT_ABSENCE_MS))
-            scene.later(absence_ms, partial(self._processes.start, victim))
+            scene.undo_later(absence_ms, partial(self._processes.start, victim))
             self._lasts(absence_ms)
         return f"{victims}" if victims else ""
 
@@ -78,7 +78,7 @@ class HostFaults:
                     self._processes.pause_for(worker, process, 0.8 * period_ms)
 
         for period in range(periods):
-            self._fault_context.later(period * period_ms, pause)
+            self._fault_context.undo_later(period * period_ms, pause)
         self._lasts(periods * period_ms)
         return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
 
@@ -89,13 +89,13 @@ class HostFaults:
             return ""
         others = [number for number in self._cluster.present_machines() if number not in workers]
         self._fault_context.block([pair for a in workers for b in others for pair in ((a, b), (b, a))], cut_ms)
-        self._fault_context.later(cut_ms, partial(self._lose_disks, workers, fault))
+        self._fault_context.undo_later(cut_ms, partial(self._lose_disks, workers, fault))
         return f"{workers} are cut off for {cut_ms:.0f} ms"
 
     def _lose_disks(self, workers: list[int], fault: FaultInstance) -> None:
         scene = self._fault_context
         if not all(self._cluster.machines[worker].up for worker in workers) or not scene.can_lose_host(workers):
-            scene.withheld(fault, "loss of disks", f"the other nodes lack data or votes without {workers}")
+            scene.record_withheld(fault, "loss of disks", f"the other nodes lack data or votes without {workers}")
             return
         for worker in workers:
             self._processes.lose_disk(worker, fault.rng)

@@ -106,7 +106,7 @@ class LinkFaults:
         def again(left: int) -> None:
             self._block(pairs, rng, rng.choice((50.0, 500.0, 3_000.0)) * rng.random())
             if left:
-                self._fault_context.later(rng.uniform(50.0, 3_000.0), lambda: again(left - 1))
+                self._fault_context.undo_later(rng.uniform(50.0, 3_000.0), lambda: again(left - 1))
 
         again(times)
         return f"n{first} {'and all others' if whole else f'and n{second}'}, {times} times"
@@ -128,7 +128,7 @@ class LinkFaults:
             for link in links:
                 link.recover()
 
-        self._fault_context.later(rng.uniform(500.0, 8_000.0), recover)
+        self._fault_context.undo_later(rng.uniform(500.0, 8_000.0), recover)
 
     def _slow_link(self, fault: FaultInstance) -> str:
         rng = fault.rng

@@ -100,7 +100,7 @@ class MembershipChanges:
             "move": self._move,
             "property": self._property,
             "abort": self._abort,
-            "revive": self._revive,
+            "revive": self._restart_removed,
             "region": self._change_regions,
         }
         self._candidates = Candidates(cluster.layout)
@@ -136,7 +136,7 @@ class MembershipChanges:
         """True if no plan is in progress, no member awaits removal, and no proposed ring can still be decided."""
         if self._cluster.ring.transition is not None or self._lost_member:
             return False
-        nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
+        nodes = [self._cluster.machines[number].node for number in self._cluster.awaited_members()]
         return not any(node is None or _is_deciding(node) for node in nodes)
 
     def _schedule(self) -> None:
@@ -150,7 +150,7 @@ class MembershipChanges:
             return
         self._schedule()
         self._names_given += 1
-        fault = self._faults.scene.occurrence(f"m{self._names_given}")
+        fault = self._faults.scene.fault_named(f"m{self._names_given}")
         if fault is None or self._faults.skipping:
             return
         rng = fault.rng
@@ -212,7 +212,9 @@ class MembershipChanges:
             sides = [[m.number for m in side.members] for side in (transition.before, transition.after)]
         for side in sides:
             left = [
-                voter for voter in side if voter not in (number, self._lost_member) and self._cluster.remembers(voter)
+                voter
+                for voter in side
+                if voter not in (number, self._lost_member) and self._cluster.has_ring_votes(voter)
             ]
             if number in side and len(left) < len(side) // 2 + 1:
                 return False
@@ -264,7 +266,7 @@ class MembershipChanges:
             f"{kind} {change.node or change.region}{f' by {change.by}' if change.by else ''} at n{number}, {plan}",
         )
         node.commit(change, plan, replied)
-        self._disturb(fault, number)
+        self._inject_plan_faults(fault, number)
 
     def _any_ready_node(self, fault: FaultInstance) -> tuple[int, Node | None]:
         """Return a random node that accepts requests."""
@@ -343,7 +345,7 @@ class MembershipChanges:
         """True if `refusal` advises forcing out `lost`, and the condition of that advice holds."""
         cluster = self._cluster
         if "If no node can vote" in refusal.message and (
-            self._running or any(map(cluster.remembers, cluster.awaited()))
+            self._running or any(map(cluster.has_ring_votes, cluster.awaited_members()))
         ):
             return False
         return f"`quorate force --lost {lost}`" in refusal.message
@@ -363,7 +365,7 @@ class MembershipChanges:
     def _move(self, fault: FaultInstance) -> None:
         """Restart a member at other addresses."""
         cluster = self._cluster
-        number = fault.rng.choice(cluster.awaited())
+        number = fault.rng.choice(cluster.awaited_members())
         machine = cluster.machines.get(number)
         if machine is None or not machine.up or machine.is_removed:
             return
@@ -381,7 +383,7 @@ class MembershipChanges:
         machines, members = self._cluster.machines, self._cluster.ring.members
         return [one.number for one in members if _addresses(one) != _addresses(machines[one.number].own)]
 
-    def _revive(self, fault: FaultInstance) -> None:
+    def _restart_removed(self, fault: FaultInstance) -> None:
         """Start a removed member from its old disk. It must have no effect on the cluster."""
         cluster = self._cluster
         gone = [one.number for one in cluster.ring.departed if one.number in cluster.machines]
@@ -418,7 +420,7 @@ class MembershipChanges:
     def _all_use_newest_ring(self) -> bool:
         """True if all members use the newest ring."""
         cluster = self._cluster
-        nodes = [cluster.machines[number].node for number in cluster.awaited() if number in cluster.machines]
+        nodes = [cluster.machines[number].node for number in cluster.awaited_members() if number in cluster.machines]
         return all(node is not None and node.view.version == cluster.ring.version for node in nodes)
 
     # --- outcomes ---
@@ -453,7 +455,7 @@ class MembershipChanges:
         """Start the node of a candidate that a decided ring contains, immediately or after a delay."""
         cluster, name = self._cluster, f"j{member.number}"
         cluster.add(member, cluster.rings.newest.value)
-        fault = self._faults.scene.occurrence(name)
+        fault = self._faults.scene.fault_named(name)
         rng = self._streams.stream("newcomer", member.number)
         late = rng.chance(0.3)
 
@@ -482,7 +484,7 @@ class MembershipChanges:
 
     # --- disturbances ---
 
-    def _disturb(self, fault: FaultInstance, proposer: int) -> None:
+    def _inject_plan_faults(self, fault: FaultInstance, proposer: int) -> None:
         rng = fault.rng
         if rng.chance(0.25):
             self._after(

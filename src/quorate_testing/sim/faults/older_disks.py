@@ -66,15 +66,17 @@ class OlderDisks:
                 or days_ms != cluster.days_ms
                 or not self._fault_context.can_lose_disk(number)
             ):
-                self._fault_context.withheld(fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else")
+                self._fault_context.record_withheld(
+                    fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else"
+                )
                 return
             # While a member is away, the operator must declare the restore. The node then acts as if it had noticed.
             is_declared = bool(self._fault_context.register_names) and not cluster.whole()
             self._restore(number, picture, restarted and not is_declared)
             self._fault_context.trace_action(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
-            self._fault_context.later(away_ms, lambda: self._start(number))
+            self._fault_context.undo_later(away_ms, lambda: self._start(number))
 
-        self._fault_context.later(after_ms, restore)
+        self._fault_context.undo_later(after_ms, restore)
         return f"a {'copy' if stopped else 'snapshot'} of n{number}"
 
     def _restore(self, number: int, picture: DiskSnapshot, restarted: bool = False) -> None:
@@ -86,7 +88,7 @@ class OlderDisks:
         step_ms, away_ms = rng.uniform(5.0, 300.0), rng.uniform(20.0, 2_000.0)
         if not cluster.whole():
             return ""
-        numbers = rng.sample(cluster.awaited(), len(cluster.awaited()))
+        numbers = rng.sample(cluster.awaited_members(), len(cluster.awaited_members()))
         days_ms, version = cluster.days_ms, cluster.ring.version
         pictures: dict[int, DiskSnapshot] = {}
 
@@ -94,16 +96,18 @@ class OlderDisks:
             number = numbers[len(pictures)]
             pictures[number] = cluster.machines[number].disk.take_snapshot()
             if len(pictures) < len(numbers):
-                self._fault_context.later(step_ms, take)
+                self._fault_context.undo_later(step_ms, take)
                 return
             ring = cluster.ring
             as_before = (days_ms, version, None) == (cluster.days_ms, ring.version, ring.transition)
             if not as_before or not cluster.whole() or not self._snapshots_hold_all_writes(pictures):
-                self._fault_context.withheld(fault, ALL_SET_BACK, "the snapshots do not hold all that is acknowledged")
+                self._fault_context.record_withheld(
+                    fault, ALL_SET_BACK, "the snapshots do not hold all that is acknowledged"
+                )
                 return
             for restored, picture in pictures.items():
                 self._restore(restored, picture)
-                self._fault_context.later(away_ms * rng.random(), lambda n=restored: self._start(n))  # type: ignore[misc]
+                self._fault_context.undo_later(away_ms * rng.random(), lambda n=restored: self._start(n))  # type: ignore[misc]
             self._fault_context.trace_action(fault, "restored", f"all, to snapshots taken {step_ms:.0f} ms apart")
 
         take()
@@ -151,7 +155,7 @@ class OlderDisks:
             elif machine.up:
                 cluster.kill(number)
             self._fault_context.trace_action(fault, "attached", f"n{number}")
-            self._fault_context.later(away_ms, lambda: self._start(number))
+            self._fault_context.undo_later(away_ms, lambda: self._start(number))
 
-        self._fault_context.later(lasts_ms, attach)
+        self._fault_context.undo_later(lasts_ms, attach)
         return f"n{number}"

@@ -36,12 +36,12 @@ class ProcessFaults:
         }
 
     def _restart_later(self, number: int, rng: SeededRng) -> None:
-        self._fault_context.later(_absence_ms(rng), lambda: self.start(number))
+        self._fault_context.undo_later(_absence_ms(rng), lambda: self.start(number))
 
     def start(self, number: int) -> None:
         """Start a member's process, unless it is running or must stay down."""
         machine = self._fault_context.cluster.machines[number]
-        if machine.returns and not machine.held:
+        if machine.will_restart and not machine.held:
             self._fault_context.cluster.start(number)
 
     def _inject(self, victim: int, rng: SeededRng, inject_now: Callable[[], None]) -> str:
@@ -114,10 +114,10 @@ class ProcessFaults:
             machine = self._fault_context.cluster.machines[victim]
             if machine.up and left:
                 self._fault_context.cluster.kill(victim)
-                self._fault_context.later(rng.uniform(20.0, 200.0), lambda: again(left))
+                self._fault_context.undo_later(rng.uniform(20.0, 200.0), lambda: again(left))
             elif not machine.up:
                 self.start(victim)
-                self._fault_context.later(rng.uniform(50.0, 1_500.0), lambda: again(left - 1))
+                self._fault_context.undo_later(rng.uniform(50.0, 1_500.0), lambda: again(left - 1))
 
         again(times)
         return f"n{victim}, {times} times"

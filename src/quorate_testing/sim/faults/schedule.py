@@ -86,7 +86,7 @@ class Faults:
         if FAILOVER in self.enabled:
             Failovers(self.scene, self.processes).schedule_next()
         if DAYS in self.enabled:
-            self.scene.later(self._days_rng.uniform(2_000.0, 12_000.0), self._schedule_days)
+            self.scene.undo_later(self._days_rng.uniform(2_000.0, 12_000.0), self._schedule_days)
 
     def stop(self) -> None:
         """End all faults: repair links, disks and clocks, and start every machine."""
@@ -100,7 +100,7 @@ class Faults:
             self._bad_blocks.heal(number)
             self._older_disks.heal(number)
             self._failing_disks.heal(number)
-            if machine.returns:
+            if machine.will_restart:
                 scene.cluster.start(number)
 
     @property
@@ -115,25 +115,27 @@ class Faults:
         if not self.scene.running:
             return
         if self._drawn:
-            self._occur("f", self._rng.choice(self._drawn), self._days.skipping)
+            self._inject_next("f", self._rng.choice(self._drawn), self._days.skipping)
         self._schedule()
 
-    def _occur(self, letter: str, kind: str, busy: bool) -> None:
+    def _inject_next(self, letter: str, kind: str, busy: bool) -> None:
         """Inject the next fault. If `busy`, skip it, but still use up its name."""
         self._names_given[letter] += 1
-        fault = self.scene.occurrence(f"{letter}{self._names_given[letter]}")
+        fault = self.scene.fault_named(f"{letter}{self._names_given[letter]}")
         if fault is None or busy:
             return
         what = self._inject[kind](fault)
         if what:
             self.scene.trace_action(fault, kind, what)
         else:
-            self.scene.withheld(fault, kind, "not possible now, or every candidate has data that no other node holds")
+            self.scene.record_withheld(
+                fault, kind, "not possible now, or every candidate has data that no other node holds"
+            )
 
     def _schedule_days(self) -> None:
         """Schedule the scenarios in which days pass, one after the other."""
-        self._occur("d", DAYS, self._days.running)
-        self.scene.later(self._days_rng.uniform(4_000.0, 15_000.0), self._schedule_days)
+        self._inject_next("d", DAYS, self._days.running)
+        self.scene.undo_later(self._days_rng.uniform(4_000.0, 15_000.0), self._schedule_days)
 
     def _begin_days(self, fault: FaultInstance) -> str:
         """Start a scenario in which days pass (see `days.py`)."""

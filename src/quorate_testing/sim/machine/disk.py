@@ -94,7 +94,7 @@ class Disk:
         self._failures: dict[Operation, StorageError] = {}
         self._stores_failed_writes = False
         self.free = FREE
-        self.fillings = 0
+        self.fill_count = 0
         """Number of times that a fault has filled the disk."""
         self.detached = False
         """True if the volume was detached. The process can still write to its open files."""
@@ -151,7 +151,7 @@ class Disk:
     def fill(self, free: float) -> None:
         """Fill the disk until only the share `free` is left."""
         self.free = free
-        self.fillings += 1
+        self.fill_count += 1
 
     @property
     def is_filled(self) -> bool:
@@ -182,7 +182,7 @@ class Disk:
         self._witness = max(self._witness, Witness.SILENT)
         return lost
 
-    def flip(self, key: bytes, bit: int, space: Space = Space.DATA) -> None:
+    def flip_bit(self, key: bytes, bit: int, space: Space = Space.DATA) -> None:
         """Corrupt the value that is stored under `key`."""
         stored = bytearray(self.values[space][key])
         stored[bit // 8 % len(stored)] ^= 1 << bit % 8

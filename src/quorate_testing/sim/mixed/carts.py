@@ -31,13 +31,13 @@ _OLD_SESSIONS: Final = (
 )
 
 
-class Shopper(NamedTuple):
+class CartScript(NamedTuple):
     before: Steps
     on_the_small_side: Steps
     afterwards: Steps
 
 
-def draw_shopper(rng: SeededRng, name: str) -> Shopper:
+def draw_shopper(rng: SeededRng, name: str) -> CartScript:
     cart, session = f"{BUCKET}:{name}cart", f"{BUCKET}:{name}session"
     (add, *arguments), remove, has = rng.choice(_TYPES)
     (old_session, *old_arguments), reply = rng.choice(_OLD_SESSIONS)
@@ -52,4 +52,4 @@ def draw_shopper(rng: SeededRng, name: str) -> Shopper:
     during.append((("SET", session, "new", "PX", str(SESSION_MS)), "OK"))
     items = {"milk": int(not is_new), "eggs": 0, "jam": 1, "tea": 1}
     after: Steps = [((has, cart, item), count) for item, count in items.items()]
-    return Shopper(before, during, [*after, (("PERSIST", cart), 1), (("EXISTS", session), 0)])
+    return CartScript(before, during, [*after, (("PERSIST", cart), 1), (("EXISTS", session), 0)])

@@ -53,7 +53,7 @@ class Bucket:
 
 
 @dataclass
-class Subject:
+class KeyUnderTest:
     """One key and its history."""
 
     bucket: Bucket
@@ -91,7 +91,7 @@ class Clients:
         self.moving = False
         """True if a region joins in this round. Its clients may miss their own latest writes."""
 
-    def send(self, client: int, number: int, subject: Subject, request: Request, then: Callable[[], None]) -> None:
+    def send(self, client: int, number: int, subject: KeyUnderTest, request: Request, then: Callable[[], None]) -> None:
         """Send a request through node `number`, and call `then` once its outcome is recorded."""
         first = request.commands[0]
         if "CTX" in first and first[-1] not in subject.contexts:
@@ -132,7 +132,7 @@ class Clients:
 
         connection.send(pipeline, answered)
 
-    def flush(self, number: int, subjects: Sequence[Subject], then: Callable[[], None]) -> None:
+    def flush(self, number: int, subjects: Sequence[KeyUnderTest], then: Callable[[], None]) -> None:
         """Send FLUSHALL, and record it as a delete of each key and each twin that its listing finds."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
 
@@ -155,7 +155,7 @@ class Clients:
 
     def _operation(
         self,
-        subject: Subject,
+        subject: KeyUnderTest,
         number: int,
         began: tuple[int, int],
         commands: tuple[Command, ...],
@@ -184,7 +184,7 @@ class Clients:
         )
 
     def _record(
-        self, client: int, subject: Subject, request: Request, operation: Operation, reply: Any, told: str
+        self, client: int, subject: KeyUnderTest, request: Request, operation: Operation, reply: Any, told: str
     ) -> None:
         commands = request.commands
         several = bool(request.wrapper) and isinstance(reply, list)
@@ -203,7 +203,7 @@ class Clients:
         elif request.wrapper == "multi" and not operation.uses_consensus and not request.watched:
             previous = None
             for command, one in zip(commands, replies, strict=True):
-                part = _part_of(operation, command, previous)
+                part = _part_of_multi(operation, command, previous)
                 previous = part if _add(subject, part, [one]) and part.known and part.overlaps else previous
         elif "OP" in commands[0] and commands[0] in subject.attempts:
             _add_repeat(subject, operation, replies)
@@ -214,7 +214,7 @@ class Clients:
                 subject.contexts[commands[0][2]] = reply[0], operation
 
 
-def _add(subject: Subject, operation: Operation, replies: list[object]) -> bool:
+def _add(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> bool:
     """Add an operation to the history, unless it was not done."""
     first = operation.commands[0]
     if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.uses_consensus):
@@ -230,7 +230,7 @@ def _add(subject: Subject, operation: Operation, replies: list[object]) -> bool:
     return True
 
 
-def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -> None:
+def _add_repeat(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> None:
     """Record a retry. All attempts count as one write: if the first was done, the retry must have no effect and
     report none.
     """
@@ -244,12 +244,12 @@ def _add_repeat(subject: Subject, operation: Operation, replies: list[object]) -
         _add(subject, operation, replies)
 
 
-def _part_of(operation: Operation, command: Command, previous: Operation | None) -> Operation:
+def _part_of_multi(operation: Operation, command: Command, previous: Operation | None) -> Operation:
     """Split a MULTI in an always-writable bucket, where its commands run in order but not atomically."""
     return replace(operation, commands=(command,), follows=previous, name=object())
 
 
-def _pipeline(subject: Subject, request: Request) -> list[Words]:
+def _pipeline(subject: KeyUnderTest, request: Request) -> list[Words]:
     spelled = [subject.with_contexts(command) for command in request.commands]
     if request.commands[0] in subject.attempts:
         # A client marks a retry in its TIMEOUT option, which uses the client's own clock.

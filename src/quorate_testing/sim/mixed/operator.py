@@ -117,7 +117,7 @@ class Operator:
             unapplied = Failure("unavailable", "a store lacks the last writes of its replica groups")
             node.backup_pause.seal(lambda lacking: reply(unapplied if lacking else Admin({})))
 
-        for number in self._cluster.awaited():
+        for number in self._cluster.awaited_members():
             node = self._cluster.machines[number].node
             assert node is not None
             self.order(partial(seal, node))
@@ -144,7 +144,7 @@ class Operator:
 
     def begin_restore(self, bucket: str, backup: Backup) -> None:
         epoch = max([epoch_of(actor) for _, body in backup for actor in decode_record(body).clock], default=0)
-        for number in self._cluster.awaited():
+        for number in self._cluster.awaited_members():
             node = self._cluster.machines[number].node
             assert node is not None
             self.order(lambda _, reply, node=node: node.begin_restore(bucket.encode(), epoch, reply))  # type: ignore[misc]

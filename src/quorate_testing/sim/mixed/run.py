@@ -38,7 +38,7 @@ from quorate_testing.sim.faults.regions import RegionFaults
 from quorate_testing.sim.machine.pages import has_whole_trees, with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts
-from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, Subject
+from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, KeyUnderTest
 from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
 from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
@@ -87,7 +87,7 @@ class MixedSimulation:
         regions = REGIONS[: len(cluster.layout.regions)]
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
-        self._subjects = [Subject(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
+        self._subjects = [KeyUnderTest(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
         self._clients = Clients(cluster, self.trace, options)
         self._operator = Operator(cluster)
         stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
@@ -184,11 +184,11 @@ class MixedSimulation:
             faults=dict(sorted(self._fault_context.counts.items())),
             violations=self.all_violations(),
             reached=self._reached_counts,
-            occurred=list(self._fault_context.happened),
+            occurred=list(self._fault_context.injected_names),
             pairs=count_pairs(subject.features for subject in self._subjects),
         )
 
-    def _run_checks(self, subject: Subject) -> None:
+    def _run_checks(self, subject: KeyUnderTest) -> None:
         verdict = explain(subject.history)
         self._reached_counts[KEYS_CHECKED] = self._reached_counts.get(KEYS_CHECKED, 0) + 1
         if verdict.unexplained is not None:
@@ -263,7 +263,7 @@ class MixedSimulation:
 
     def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
         """Return an operator's action, if the seed enables `feature` and the action is drawn this time."""
-        act = self._fault_context.occurrence(name)
+        act = self._fault_context.fault_named(name)
         if act is None or feature not in self._features or not act.rng.chance(share):
             return None
         self._fault_context.trace_action(act, "operator", feature)
@@ -453,7 +453,7 @@ class MixedSimulation:
         round = self._clients.round
 
         def inject(name: str, kind: str) -> None:
-            fault = self._fault_context.occurrence(name)
+            fault = self._fault_context.fault_named(name)
             if (
                 fault
                 and self._fault_context.running
@@ -483,7 +483,7 @@ class MixedSimulation:
             return
         self._fault_context.running = False
         cluster = self.cluster
-        down = [number for number, machine in cluster.machines.items() if machine.returns]
+        down = [number for number, machine in cluster.machines.items() if machine.will_restart]
         self._returned_nodes = down + [target for (_, target), link in cluster.network.links.items() if link.blocked]
         if self._clients.disturbed:
             self._fault_context.trace_action(None, "heal", "all links and nodes are healthy")
@@ -493,7 +493,7 @@ class MixedSimulation:
 
     # Clients.
 
-    def _traffic(self, subject: Subject, rng: SeededRng) -> Traffic:
+    def _traffic(self, subject: KeyUnderTest, rng: SeededRng) -> Traffic:
         features = self._features - {"list"} if "conversion" in self._features else self._features
         types = [type for type in TYPES if type in self._features]
         usual = self._streams.stream("type", subject.tag).choice(types)
@@ -501,11 +501,11 @@ class MixedSimulation:
         decided = subject.bucket.conflicts == ("none",)
         return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
 
-    def _start_clients(self, name: str, subject: Subject) -> None:
-        occurrence = self._fault_context.occurrence(name)
+    def _start_clients(self, name: str, subject: KeyUnderTest) -> None:
+        occurrence = self._fault_context.fault_named(name)
         if occurrence is None:
             return
-        self._fault_context.happened[name] = True
+        self._fault_context.injected_names[name] = True
         rng, features = occurrence.rng, self._features
         decided = subject.bucket.conflicts == ("none",)
         traffic = self._traffic(subject, rng)
@@ -530,7 +530,7 @@ class MixedSimulation:
             region = rng.choice(regions_of(self.cluster.ring))
             self._start_client(subject, iter(script), region, SeededRng(rng.below(1 << 31)), PAUSES_MS)
 
-    def _append_together(self, name: str, subject: Subject, traffic: Traffic) -> bool:
+    def _append_together(self, name: str, subject: KeyUnderTest, traffic: Traffic) -> bool:
         """In some rounds with faults, the key gets only APPENDs, through several nodes at the same moment."""
         rng = self._streams.stream("appends", name)
         fits = self._clients.disturbed and subject.bucket.conflicts == ("lww",) and {"string", "race"} <= self._features
@@ -551,7 +551,7 @@ class MixedSimulation:
         self.loop.after_ms(rng.choice(PAUSES_MS) * rng.uniform(1.0, 2.0), send)
         return True
 
-    def _renew_during_put(self, name: str, subject: Subject, traffic: Traffic) -> bool:
+    def _renew_during_put(self, name: str, subject: KeyUnderTest, traffic: Traffic) -> bool:
         """In some rounds, a SET replaces a counter just as another client changes the counter's lifetime."""
         rng = self._streams.stream("renewals", name)
         fits = "none" not in subject.bucket.conflicts and {"counter", "expire", "reset", "race"} <= self._features
@@ -569,7 +569,12 @@ class MixedSimulation:
         return True
 
     def _start_client(
-        self, subject: Subject, requests: Iterator[Request], region: str, rng: SeededRng, pauses_ms: tuple[float, ...]
+        self,
+        subject: KeyUnderTest,
+        requests: Iterator[Request],
+        region: str,
+        rng: SeededRng,
+        pauses_ms: tuple[float, ...],
     ) -> None:
         self._busy += 1
         client = next(self._numbers)
@@ -612,7 +617,9 @@ class MixedSimulation:
         if not cluster.machines[number].ready:
             return False
         return any(
-            cluster.network.transport_of(number).connected(other) for other in cluster.awaited() if other != number
+            cluster.network.transport_of(number).connected(other)
+            for other in cluster.awaited_members()
+            if other != number
         )
 
     def _any_node(self, rng: SeededRng, region: str | None = None) -> int:
@@ -676,7 +683,7 @@ class MixedSimulation:
         cluster = self.cluster
         if cluster.ring.transition is not None or not cluster.whole() or cluster.bootstrap():
             return False
-        members = cluster.awaited()
+        members = cluster.awaited_members()
         nodes = [cluster.machines[number].node for number in members]
         # A node that still expects hints refuses reads, and a node that cannot use a replica yet asks a fallback.
         return all(
@@ -692,7 +699,7 @@ class MixedSimulation:
         stored = [self.cluster.stored(number, key) for number in self.cluster.rings.write_replicas(key)]
         return len({one and unpack(key, one)[2] for one in stored}) == 1
 
-    def _is_only_on_replicas(self, subject: Subject) -> bool:
+    def _is_only_on_replicas(self, subject: KeyUnderTest) -> bool:
         cluster = self.cluster
         key = cluster.locate(subject.bucket.name.encode(), subject.tag.encode())
         return all(
@@ -701,7 +708,7 @@ class MixedSimulation:
         )
 
 
-def _report(subject: Subject, verdict: Verdict) -> str:
+def _report(subject: KeyUnderTest, verdict: Verdict) -> str:
     operation = verdict.unexplained
     assert operation is not None
     history = sorted(subject.history, key=lambda one: (one.round, one.began_us))

@@ -86,7 +86,7 @@ def _put_keeping_lifetime(step: Step, key: Key, value: str, content_type: str = 
     if step.inherits and key.lifetime is not None:
         key.rewrite(value, content_type)
     else:
-        _put(key, value, content_type, _passed_on(step, key))
+        _put(key, value, content_type, _inherited_lifetime(step, key))
 
 
 def _append(step: Step, key: Key, more: str) -> int:
@@ -149,7 +149,7 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
     raise ValueError(words)
 
 
-def _passed_on(step: Step, key: Key, target: Key | None = None) -> Moment | None:
+def _inherited_lifetime(step: Step, key: Key, target: Key | None = None) -> Moment | None:
     """Return the lifetime of a value that is rewritten, or copied to `target`. The duration of the command may be added
     to it.
 
@@ -318,14 +318,19 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
     if source.type == STRING:
         value, content_type = source.string()
         counted = not all(map(is_text, source.facts()))
-        _put(target, value, "" if counted and step.choose.maybe() else content_type, _passed_on(step, source, target))
+        _put(
+            target,
+            value,
+            "" if counted and step.choose.maybe() else content_type,
+            _inherited_lifetime(step, source, target),
+        )
     elif source.type:
         target.clear()
         items = {"": source.facts()[0].value} if source.type == LIST else source.items()
         for name, item in items.items():
             target.add(source.type, name, item)
         # With no TTL to inherit, the target is an ordinary new collection, to which a concurrent EXPIRE can apply.
-        end = _passed_on(step, source, target)
+        end = _inherited_lifetime(step, source, target)
         target.begin(end, FROM_COMMAND if end else FROM_CREATION)
     return bool(source.type)
 

@@ -359,7 +359,7 @@ class _Search:
         self._failed: set[tuple[int, State, _Recent, bool]] = set()
         self._steps = self._reached = 0
         self._restarts: dict[int, int] = {}
-        self._furthest: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
+        self._longest_explanation: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
         """Run the search. One bad guess can cost more than many fresh starts, so it restarts, and remembers its dead
@@ -372,15 +372,15 @@ class _Search:
                     return Verdict(True)
                 break
             except _SearchLimitReached:
-                stuck = self._history[self._furthest[1]].round
+                stuck = self._history[self._longest_explanation[1]].round
                 rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
                 # The bad guess may be in an earlier round: a copy of one of several values can stay unread for many
                 # rounds.
                 for round in sorted(rounds)[-3 - attempt // 5 :]:
                     self._restarts[round] = self._restarts.get(round, 0) + 1
         else:
-            return Verdict(False, self._history[self._furthest[1]])
-        _, number, common, recent = self._furthest
+            return Verdict(False, self._history[self._longest_explanation[1]])
+        _, number, common, recent = self._longest_explanation
         self._steps = 0
         allowed = {repr(replies): replies for replies, _ in islice(self._outcomes(number, common, recent), 100)}
         return Verdict(True, self._history[number], tuple(allowed.values()))
@@ -407,18 +407,18 @@ class _Search:
         progress = (done & self._known_mask).bit_count()
         if progress > self._reached:
             self._reached, self._steps = progress, 0
-        if progress > self._furthest[0] and self._history[ready[0]].known:
-            self._furthest = progress, ready[0], common, recent
+        if progress > self._longest_explanation[0] and self._history[ready[0]].known:
+            self._longest_explanation = progress, ready[0], common, recent
         if not serial and round in self._restarts and self._extend(done, common, recent, round):
             return True
-        for number, happens in self._moves(ready, done):
+        for number, happens in self._next_writes(ready, done):
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
             if serial:  # The bad guess may be a choice within a command, too.
                 states = list(states)
                 # Without a new seed, the same order of writes would always get the same choice.
                 Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
             for state in states:
-                stages = () if state is None else self._stages(number, state, common, recent)
+                stages = () if state is None else self._intermediate_states(number, state, common, recent)
                 stages = self._with_missed_lifetimes(number, stages, common, recent)
                 after = (*recent, *((number, one) for one in stages))
                 if self._extend(done | 1 << number, common, after, round if serial else None):
@@ -426,11 +426,11 @@ class _Search:
         self._failed.add((done, common, recent, serial))
         return False
 
-    def _moves(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
+    def _next_writes(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
         """Return the writes that can come next, each with whether it takes effect. Their order changes after a
         restart.
         """
-        if any(self._is_hopeless(number, done) for number in ready):
+        if any(self._has_unexplainable_read(number, done) for number in ready):
             return []
         writes = [number for number in ready if self._writes >> number & 1]
         moves = [(i, happens) for i in writes for happens in (False, True) if happens or not self._history[i].known]
@@ -438,11 +438,11 @@ class _Search:
             Random(restarts + done).shuffle(moves)
         return moves
 
-    def _is_hopeless(self, number: int, done: int) -> bool:
+    def _has_unexplainable_read(self, number: int, done: int) -> bool:
         """True for an unexplained read that ended before all remaining writes began."""
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
-    def _stages(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
+    def _intermediate_states(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
         """Return the intermediate states of a write. It replaces the versions that it learns of from the replicas in a
         second step. Until it is answered, other operations can see the first step alone. Its coordinator may have
         missed any write of this round, even an acknowledged one.
@@ -540,10 +540,10 @@ class _Search:
         siblings = {
             fact for state in (common, *(state for _, state in recent)) for fact in state.facts if is_text(fact)
         }
-        for view in islice(self._views(number, common, recent), 1 if serial else None):
+        for view in islice(self._possible_views(number, common, recent), 1 if serial else None):
             yield from all_outcomes(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
 
-    def _views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
+    def _possible_views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
         """Yield the sets of writes that an operation may have seen, usually the largest first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]

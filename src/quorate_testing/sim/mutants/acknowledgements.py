@@ -55,7 +55,7 @@ def reply_before_the_commit(patches: Patches) -> None:
 
 @mutant("Replicas acknowledge batches of writes that they have not stored.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
 def a_batch_of_writes_is_confirmed_unstored(patches: Patches) -> None:
-    patches.replace(RecordStore, "take_next", lambda self, key, body, previous_digest: True)
+    patches.replace(RecordStore, "queue_successor", lambda self, key, body, previous_digest: True)
 
 
 @mutant("Replicas acknowledge writes that they have not stored.", (Check.WRITE_QUORUM, Check.LOST_WRITE))
@@ -113,7 +113,7 @@ def unknown_is_called_not_done(patches: Patches) -> None:
             verdict = WAIT
         genuine(self, verdict, silent)
 
-    genuine = patches.replace(PutOperation, "_act_on", settle)
+    genuine = patches.replace(PutOperation, "_apply_verdict", settle)
 
 
 @mutant("The time limits of requests are ignored.", ("reply",))

@@ -21,7 +21,7 @@ def a_hint_is_dropped_as_soon_as_it_is_sent(patches: Patches) -> None:
         self._storage.hints.remove_if_unchanged(stored_key, stored)
         genuine(self, delivery, stored_key, stored)
 
-    genuine = patches.replace(Handoff, "_hand_over", hand_over)
+    genuine = patches.replace(Handoff, "_send_hint", hand_over)
 
 
 @mutant("A hint that was refused or not answered counts as delivered.", ("hint", Check.LOST_WRITE))
@@ -83,7 +83,7 @@ def hints_expire(patches: Patches) -> None:
         else:
             genuine(self, delivery, stored_key, stored)
 
-    genuine = patches.replace(Handoff, "_hand_over", hand_over)
+    genuine = patches.replace(Handoff, "_send_hint", hand_over)
 
 
 @mutant(

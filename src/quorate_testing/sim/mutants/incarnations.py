@@ -66,7 +66,7 @@ def the_members_memory_counts_for_nothing(patches: Patches) -> None:
     unseen_because="a disk must be restored between two decisions, while the other voter is away",
 )
 def a_voter_that_was_set_back_votes(patches: Patches) -> None:
-    patches.replace(current_ring, "_suspected", lambda saved, witness: saved)
+    patches.replace(current_ring, "_with_suspect_votes", lambda saved, witness: saved)
 
 
 @mutant(

@@ -57,7 +57,7 @@ def hints_for_other_regions_expire(patches: Patches) -> None:
         else:
             genuine(self, delivery, stored_key, stored)
 
-    genuine = patches.replace(Handoff, "_hand_over", hand_over)
+    genuine = patches.replace(Handoff, "_send_hint", hand_over)
 
 
 @mutant(

@@ -76,7 +76,7 @@ def digests_that_differ_are_not_looked_into(patches: Patches) -> None:
 
 @mutant("A replica confirms every digest in a batch of reads.", (Check.STALE_READ, Check.HANDOVER))
 def a_batch_of_reads_is_confirmed_unseen(patches: Patches) -> None:
-    patches.replace(BatchReplica, "_holds", lambda self, key, digest: True)
+    patches.replace(BatchReplica, "_has_digest", lambda self, key, digest: True)
 
 
 @mutant("Reads return expired values.", (Check.RESURRECTION,))

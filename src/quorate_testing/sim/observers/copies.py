@@ -83,7 +83,7 @@ class Copies:
         """True if the replica `home` durably holds everything that `clock` covers."""
         return descends(self._durable_clock(home, stored_key), clock)
 
-    def knows(self, member: int, stored_key: bytes) -> VersionVector:
+    def clock_on_disk(self, member: int, stored_key: bytes) -> VersionVector:
         """Return the clock of a key on this member's disk. Empty if the record is damaged."""
         return self._clock(stored_key, self._disks[member].values[Space.DATA].get(stored_key))
 
@@ -146,7 +146,7 @@ class Copies:
                     (kept if self._region_of(member) == region else elsewhere).extend(clocks)
             # A region must keep the events that it has, for its own readers. Events that it still lacks may be
             # elsewhere.
-            held = join(self.knows(victim, stored_key), self.hinted_clock(victim, stored_key, victim))
+            held = join(self.clock_on_disk(victim, stored_key), self.hinted_clock(victim, stored_key, victim))
             for dot in acked.items():
                 if not any(covers(clock, dot) for clock in kept) and (
                     covers(held, dot) or not any(covers(clock, dot) for clock in elsewhere)

@@ -64,7 +64,7 @@ class _ObservedValues:
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         expected = {one.expected: True for one in operations if one.kind == CAS}
-        self._all = any(one.kind == CAS and one.outcome == OK and not one.swapped for one in operations)
+        self._all_are_observed = any(one.kind == CAS and one.outcome == OK and not one.swapped for one in operations)
         """True if every value counts as observed, because a failed compare-and-set may depend on any value."""
         self._something = SOMETHING in expected
         self._values: dict[Value, bool] = {one.value: True for one in operations if one.kind == READ}
@@ -75,28 +75,28 @@ class _ObservedValues:
             for value in list(self._values):
                 if isinstance(value, int):
                     self._values[value - amount or None] = True
-        self._all |= len(added) > INCREMENTS_MAX
+        self._all_are_observed |= len(added) > INCREMENTS_MAX
 
     def may_be(self, value: Value) -> bool:
-        return self._all or value in self._values or (self._something and value is not None)
+        return self._all_are_observed or value in self._values or (self._something and value is not None)
 
 
 class _Search:
     def __init__(self, operations: list[Operation], noticed: _ObservedValues, states_max: int) -> None:
         self._operations = sorted(operations, key=lambda operation: operation.invoked_us)
-        self._noticed = noticed
+        self._observed_values = noticed
         self._states_max = states_max
-        self._must = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
+        self._needed = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
         """The operations that have to be done, as a bitmask."""
         self._visited_states: set[tuple[int, Value]] = set()
         self._longest = -1
-        self._stuck: tuple[int, Value] = (0, None)
+        self._longest_state: tuple[int, Value] = (0, None)
         """The state at the end of the longest valid order so far."""
 
     def run(self) -> RegisterVerdict:
         done, value = self._apply_reads(0, None)
         paths: list[Iterator[tuple[int, Value]]] = []
-        while done & self._must != self._must:
+        while done & self._needed != self._needed:
             if (done, value) not in self._visited_states:
                 if len(self._visited_states) >= self._states_max:
                     text = f"undecided after {self._states_max} states of {len(self._operations)} operations"
@@ -159,20 +159,20 @@ class _Search:
             operation = self._operations[index]
             if _fits(operation, value):
                 after = _value_after(operation, value)
-                if operation.outcome == OK or self._noticed.may_be(after):
+                if operation.outcome == OK or self._observed_values.may_be(after):
                     yield self._apply_reads(done | 1 << index, after)
 
     def _record_longest(self, done: int, value: Value) -> None:
-        length = (done & self._must).bit_count()
+        length = (done & self._needed).bit_count()
         if length > self._longest:
-            self._longest, self._stuck = length, (done, value)
+            self._longest, self._longest_state = length, (done, value)
 
     def _violation(self) -> RegisterVerdict:
-        done, value = self._stuck
+        done, value = self._longest_state
         stuck = [self._operations[index] for index in self._candidates(done)]
         stuck = [operation for operation in stuck if operation.outcome == OK] or stuck
         text = (
-            f"after {self._longest} of {self._must.bit_count()} operations the register holds {value!r}, and no order"
+            f"after {self._longest} of {self._needed.bit_count()} operations the register holds {value!r}, and no order"
         )
         text += " goes on from there or from elsewhere; next might come: "
         text += "; ".join(operation.text() for operation in stuck[:OFFENDERS_SHOWN_MAX])

@@ -95,7 +95,7 @@ class RunChecker:
         cluster = self._cluster
         return [
             (number, key)
-            for number in cluster.awaited()
+            for number in cluster.awaited_members()
             for key in cluster.machines[number].disk.keys[Space.DATA]
             if number not in cluster.rings.write_replicas(key)
         ]
@@ -105,7 +105,7 @@ class RunChecker:
         horizon_ms = self._cluster.earliest_wall_ms() - self._cluster.options.grace_ms
         return [
             (number, key)
-            for number in self._cluster.awaited()
+            for number in self._cluster.awaited_members()
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
             # A register's record is only ever collected whole.
@@ -116,7 +116,7 @@ class RunChecker:
     def trees_ready(self) -> bool:
         """True if every member reports all its hash trees as ready."""
         partitions = len(self._cluster.ring.owners)
-        nodes = [self._cluster.machines[number].node for number in self._cluster.awaited()]
+        nodes = [self._cluster.machines[number].node for number in self._cluster.awaited_members()]
         return all(node is not None and node.trees.report()["ready"] == partitions for node in nodes)
 
     def check_trees(self, machine: Machine, when: str) -> None:
@@ -141,7 +141,7 @@ class RunChecker:
             self.violations.append(
                 Violation(Check.CONVERGENCE, f"there are hints after healing (member: hints): {left}")
             )
-        for number in self._cluster.awaited():
+        for number in self._cluster.awaited_members():
             self.check_trees(self._cluster.machines[number], "in the end")
         self._check_history(writes, finals)
         pages = self._cluster.written_pages()
@@ -161,7 +161,7 @@ class RunChecker:
         stored_key = cluster.locate(bucket, key)
         replicas = cluster.rings.write_replicas(stored_key)
         bodies = self._bodies(bucket, key)
-        for number in cluster.awaited():
+        for number in cluster.awaited_members():
             if number not in replicas:
                 bodies[number] = cluster.stored(number, stored_key)
         self.violations += checkers.check_replicas_equal(stored_key, replicas, bodies)

@@ -96,5 +96,5 @@ class Workload(Dispatcher):
                 clock[actor] = max(clock.get(actor, 0), counter)
         for key in self.elements.under_way.values():
             for member in self.cluster.machines:
-                clocks[key] = join(clocks.get(key, {}), self.cluster.copies.knows(member, key))
+                clocks[key] = join(clocks.get(key, {}), self.cluster.copies.clock_on_disk(member, key))
         return clocks

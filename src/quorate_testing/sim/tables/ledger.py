@@ -98,7 +98,13 @@ class Ledger:
             self._indexes.append("added")
 
     async def take_turn(self, rng: SeededRng) -> None:
-        forms = [*[self._transfer] * 3, *[self._append] * 2, *[self._overwrite] * 2, self._add_up, self._find_new_item]
+        forms = [
+            *[self._transfer] * 3,
+            *[self._append] * 2,
+            *[self._overwrite] * 2,
+            self._read_total,
+            self._find_new_item,
+        ]
         if self._small_tables < SMALL_TABLES_MAX and rng.chance(0.03):
             await self._find_new_table(rng)
         else:
@@ -131,7 +137,7 @@ class Ledger:
             item = key | {name: value for name, value in more.items() if rng.chance(0.8)}
             await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})
 
-    async def _add_up(self, rng: SeededRng) -> None:
+    async def _read_total(self, rng: SeededRng) -> None:
         gets = [{"Get": {"TableName": NAME, "Key": key_of(name)}} for name in ACCOUNTS]
         answer = await self._sdk.call(rng, "TransactGetItems", {"TransactItems": gets})
         if answer.ok:
@@ -172,7 +178,7 @@ class Ledger:
         scanned = await self._scan(rng)
         if scanned is None or not await self.follow(rng):
             return False
-        copies = {"stream": self._stream.items if self._stream else scanned, "feed": self._fed_items()}
+        copies = {"stream": self._stream.items if self._stream else scanned, "feed": self._items_from_feed()}
         queries = [
             (index, {"S": value}) for index in self._indexes for value in ("pqrs" if index == "local" else GROUPS)
         ]
@@ -194,7 +200,7 @@ class Ledger:
         items = await self._sdk.items(rng, "Scan", {"TableName": NAME})
         return None if items is None else {name_of(item): item for item in items}
 
-    def _fed_items(self) -> dict[str, Document]:
+    def _items_from_feed(self) -> dict[str, Document]:
         """Return the items in the feed's copy. The bucket also holds the description, receipts and the stream."""
         items = [json.loads(values[0]) for key, values in self._feed.values.items() if key.startswith(b"i")]
         return {name_of(item): item for item in items}

@@ -95,7 +95,7 @@ class TablePorts:
         """Run an operation at every member, and return their common result. Returns None if one fails, or the
         results differ.
         """
-        members = [number for number in self._ready_nodes() if number in self._cluster.awaited()] or [0]
+        members = [number for number in self._ready_nodes() if number in self._cluster.awaited_members()] or [0]
         results = [await self._perform_at(number, rng, what, operation) for number in members]
         return results[0] if all(result == results[0] for result in results) else None
 

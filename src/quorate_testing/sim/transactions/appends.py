@@ -92,7 +92,7 @@ class Appends:
     def audit(self, table: Table) -> Dialogue[bool]:
         """Read each key alone and then with others, and judge the whole history."""
         began_us = table.backup_began_us
-        history = self.history if began_us is None else [_for_backup(one, began_us) for one in self.history]
+        history = self.history if began_us is None else [_history_for_backup(one, began_us) for one in self.history]
         plan = [(key, 0) for key in self.keys]
         for step in plan:
             if (yield from self._single(table, history, [step])).outcome != OK:
@@ -108,7 +108,7 @@ class Appends:
         return True
 
 
-def _for_backup(transaction: Transaction, began_us: int) -> Transaction:
+def _history_for_backup(transaction: Transaction, began_us: int) -> Transaction:
     """Adapt the history to a backup, which has every write acknowledged before it began, and all or nothing of each
     other transaction.
     """

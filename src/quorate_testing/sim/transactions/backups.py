@@ -53,7 +53,7 @@ class BackupRun:
         self._ring = cluster.rings.newest.metadata
         self._nodes: dict[int, Node] = {
             number: machine.node
-            for number in cluster.awaited()
+            for number in cluster.awaited_members()
             if (machine := cluster.machines[number]).node is not None and _can_copy(cluster, machine)
         }
         self._parts: dict[int, list[StoredRecord]] = {}
@@ -86,7 +86,7 @@ class BackupRun:
     def _freeze(self) -> None:
         rng = self._act.rng
         spread_ms = rng.choice(COPY_SPREADS_MS)
-        self._stage(
+        self._run_stage(
             lambda number, done: self._nodes[number].backup_pause.freeze(done), 1.0, partial(self._seal, spread_ms)
         )
 
@@ -98,9 +98,9 @@ class BackupRun:
             self._nodes[number].backup_pause.end()
             done(None)
 
-        self._stage(seal, spread_ms, lambda: self._stage(end, 1.0, self._finish))
+        self._run_stage(seal, spread_ms, lambda: self._run_stage(end, 1.0, self._finish))
 
-    def _stage(self, step: Step, spread_ms: float, then: Callable[[], None]) -> None:
+    def _run_stage(self, step: Step, spread_ms: float, then: Callable[[], None]) -> None:
         """Run `step` on each node at a random moment. Continue when all have answered, or after a timeout."""
         awaited = set(self._nodes)
 
@@ -139,7 +139,7 @@ class BackupRun:
             or any(node.backup_pause.lapsed for node in nodes.values())
             or uncovered_partitions(self._ring, unfilled)
         ):
-            self._fault_context.withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
+            self._fault_context.record_withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
             return
         pages = self._cluster.written_pages()
         merged = merged_records([self._parts[one] for one in nodes], merge=lambda _, *copies: synced(pages, *copies))

@@ -49,7 +49,7 @@ class Blackouts:
             return
         if fault is None:
             self._names_given += 1
-            self._next = fault = self._fault_context.occurrence(f"b{self._names_given}")
+            self._next = fault = self._fault_context.fault_named(f"b{self._names_given}")
             self._next_us = loop.now_us + int(1000 * (fault.rng.exponential(PAUSE_MS) if fault else PAUSE_MS))
             return
         self._is_aiming = True
@@ -71,7 +71,7 @@ class Blackouts:
         """False while a store is bootstrapping: a blackout on top of a lost disk needs an operator."""
         if not self._fault_context.running or self._faults.skipping or self._cluster.bootstrap():
             return False
-        return all(self._cluster.remembers(number) for number in self._cluster.present_machines())
+        return all(self._cluster.has_ring_votes(number) for number in self._cluster.present_machines())
 
     def _inject(self, fault: FaultInstance) -> None:
         self._is_aiming, self._next = False, None
@@ -86,7 +86,7 @@ class Blackouts:
         self._fault_context.trace_action(fault, BLACKOUT, f"of {sorted(losses)}")
         absent = rng.choice(sorted(losses)) if rng.chance(0.3) else 0
         for number, loss in losses.items():
-            self._fault_context.later(
+            self._fault_context.undo_later(
                 spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault)
             )
 
@@ -99,7 +99,7 @@ class Blackouts:
         if not scene.survives_power_loss:
             self._table.blackout_us = cluster.loop.now_us
         scene.trace_action(fault, "power lost", f"n{number}, {cluster.lose_power(number, loss == 'all')} batches")
-        scene.later(
+        scene.undo_later(
             LONG_ABSENCE_MS if stays_off else fault.rng.uniform(*ABSENCES_MS),
             lambda: self._faults.processes.start(number),
         )

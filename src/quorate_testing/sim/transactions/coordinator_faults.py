@@ -49,7 +49,7 @@ class CoordinatorFaults:
         ):
             return
         self._names_given += 1
-        fault = self._fault_context.occurrence(f"t{self._names_given}")
+        fault = self._fault_context.fault_named(f"t{self._names_given}")
         if fault is None:
             return
         blow, step = fault.rng.choice(self._fault_kinds), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))

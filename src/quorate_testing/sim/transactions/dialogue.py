@@ -76,7 +76,7 @@ class Table:
         self.counts: dict[str, int] = {}
         self.violations: list[Violation] = []
 
-    def must_stay(self, began_us: int, ended_us: int) -> bool:
+    def must_be_present(self, began_us: int, ended_us: int) -> bool:
         """True if an acknowledged write of one key must be present now. A backup lacks later writes, and a blackout
         may lose earlier ones.
         """
@@ -133,7 +133,7 @@ class Table:
         return answer
 
 
-def spread(name: str, count: int) -> list[str]:
+def spread_keys(name: str, count: int) -> list[str]:
     """Return keys in different slots of both buckets."""
     return [f"{BUCKETS[number % 2]}:{name}{number}" for number in range(count)]
 

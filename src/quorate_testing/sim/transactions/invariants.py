@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate_testing.sim.base.history import FAILED
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
 
 CHECK: Final = "atomic"
 TOKENS: Final = ("a", "b", "c")
@@ -19,7 +19,7 @@ class Tokens:
     def __init__(self, table: Table, in_sets: bool) -> None:
         self._table = table
         self._in_sets = in_sets
-        self.keys = spread("set" if in_sets else "queue", 3)
+        self.keys = spread_keys("set" if in_sets else "queue", 3)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SADD" if self._in_sets else "RPUSH", self.keys[0], *TOKENS)).ok
@@ -63,7 +63,7 @@ class Triplets:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._refused: set[str] = set()
-        self.keys = spread("triplet", 3)
+        self.keys = spread_keys("triplet", 3)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
@@ -104,7 +104,7 @@ class Leases:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self.keys = spread("lease", 2)
+        self.keys = spread_keys("lease", 2)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.command("SET", self.keys[0], "0", "PX", "1")).ok

@@ -66,7 +66,7 @@ class Jobs:
                 table.report_violation(
                     CHECK, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'"
                 )
-            if not table.must_stay(job.began_us, job.ended_us):
+            if not table.must_be_present(job.began_us, job.ended_us):
                 continue
             if job.pushed == OK and not copies[name]:
                 table.report_violation(CHECK, f"{name} is lost")

@@ -45,13 +45,13 @@ class Load(Bursts):
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
         dialogue = rng.choice(self._turns).take_turn(SeededRng(rng.below(1 << 31)))
         self.names()
-        self.converse(number, dialogue, done)
+        self.run_dialogue(number, dialogue, done)
 
     def touch(self, key: str, rng: SeededRng) -> None:
         if self._issuing and not self._resting and (number := self.any_node(rng)):
-            self.converse(number, self.table.command("EXPIRE", key, str(YEAR_S)), lambda _: None)
+            self.run_dialogue(number, self.table.command("EXPIRE", key, str(YEAR_S)), lambda _: None)
 
-    def converse(self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
+    def run_dialogue(self, number: int, dialogue: Dialogue[T], done: Callable[[T], None], suffix: str = "") -> None:
         """Run `dialogue` on a new connection to a node that is ready. `suffix` is added to the names of buckets."""
         connection, loop = self._ports.connect(number), self._cluster.loop
         self.turns_in_flight += 1

@@ -103,7 +103,7 @@ class Phases(ABC, Generic[L]):
             violations=self.all_violations()[:VIOLATIONS_MAX],
             reached=self._reached_counts(),
             nodes=self._choices.nodes,
-            occurred=list(self._faults.scene.happened),
+            occurred=list(self._faults.scene.injected_names),
         )
 
     def _reached_counts(self) -> dict[str, int]:
@@ -164,5 +164,5 @@ class Phases(ABC, Generic[L]):
         cluster = self.cluster
         if cluster.ring.transition is not None or not cluster.whole():
             return False
-        nodes = [cluster.machines[number].node for number in cluster.awaited()]
+        nodes = [cluster.machines[number].node for number in cluster.awaited_members()]
         return all(node is not None and node.view.version == cluster.ring.version for node in nodes)

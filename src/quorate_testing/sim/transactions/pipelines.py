@@ -11,7 +11,7 @@ from typing import Final
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread
+from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
 
 CHECK: Final = "pipeline"
 LENGTH: Final = 4
@@ -35,7 +35,7 @@ class Pipelines:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._chains: list[Chain] = []
-        self.keys = spread("chain0-", LENGTH)
+        self.keys = spread_keys("chain0-", LENGTH)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
@@ -43,7 +43,7 @@ class Pipelines:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         if self._chains and rng.chance(0.6):
             return self._read(self._chains[-1])
-        chain = Chain(spread(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
+        chain = Chain(spread_keys(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
         self._chains.append(chain)
         self.keys = chain.keys
         return self._write(chain, rng)
@@ -74,7 +74,7 @@ class Pipelines:
             answer = yield from table.command("MGET", *chain.keys)
             if not answer.ok:
                 return False
-            must_stay = table.must_stay(chain.began_us, chain.ended_us)
+            must_stay = table.must_be_present(chain.began_us, chain.ended_us)
             for key, outcome, value in zip(chain.keys, chain.outcomes, answer.value, strict=True):
                 if value is None and outcome == OK and must_stay:
                     table.report_violation(CHECK, f"the acknowledged increment of {key} is lost")

@@ -17,7 +17,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mixed.operator import Stuck
 from quorate_testing.sim.transactions.backups import Backup, BackupRun
 from quorate_testing.sim.transactions.blackouts import Blackouts
-from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread
+from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread_keys
 from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE
 from quorate_testing.sim.transactions.load import Load
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
@@ -49,7 +49,7 @@ class TransactionSimulation(Phases[Load]):
             self._await_orders()
         self._create_buckets("")
         for scenario in self.load.scenarios:
-            if not self._converse(scenario.set_up()):
+            if not self._run_dialogue_and_wait(scenario.set_up()):
                 raise Stuck(f"a healthy cluster failed to write {scenario.keys}")
         if self._choices.next_day:  # The first tombstones are collected while transactions use their keys.
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
@@ -94,7 +94,7 @@ class TransactionSimulation(Phases[Load]):
         def begin(number: int) -> None:
             self.load.on_transaction = usual
             usual(number)
-            if act := scene.occurrence(name):
+            if act := scene.fault_named(name):
                 self.loop.after_ms(act.rng.exponential(3.0), lambda: self._backups.append(BackupRun(scene, act)))
 
         self.load.on_transaction = begin
@@ -125,16 +125,16 @@ class TransactionSimulation(Phases[Load]):
         """Let one member miss the first transaction of new buckets and receive only some of its effects. Then lose
         all other members.
         """
-        cluster, rng, keys = self.cluster, self._rng, spread("late", 6)
+        cluster, rng, keys = self.cluster, self._rng, spread_keys("late", 6)
         self._create_buckets(LAST)
-        survivor, *lost = rng.sample(cluster.awaited(), len(cluster.awaited()))
+        survivor, *lost = rng.sample(cluster.awaited_members(), len(cluster.awaited_members()))
         if not lost:
             return
         links = [link for number in lost for link in ((survivor, number), (number, survivor))]
         for link in links:
             cluster.network.block(*link)
         mset = self.load.table.command("MSET", *[word for key in keys for word in (key, "1")])
-        self.load.converse(lost[0], mset, lambda _: None, LAST)
+        self.load.run_dialogue(lost[0], mset, lambda _: None, LAST)
         self.loop.run_until(self.loop.now_us + int(1000 * rng.uniform(0.0, 8_000.0)))
         for link in links:
             cluster.network.unblock(*link)
@@ -179,14 +179,14 @@ class TransactionSimulation(Phases[Load]):
     def _retry_until_done(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""
         limit_us = self.loop.now_us + 1000 * LIMIT_MS
-        while not self._converse(dialogue(), suffix):
+        while not self._run_dialogue_and_wait(dialogue(), suffix):
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + 1_000_000)
 
-    def _converse(self, dialogue: Dialogue[bool], suffix: str = "") -> bool:
+    def _run_dialogue_and_wait(self, dialogue: Dialogue[bool], suffix: str = "") -> bool:
         results: list[bool] = []
-        ready = [number for number in self.cluster.awaited() if self.cluster.machines[number].ready]
-        self.load.converse(self._rng.choice(ready), dialogue, results.append, suffix)
+        ready = [number for number in self.cluster.awaited_members() if self.cluster.machines[number].ready]
+        self.load.run_dialogue(self._rng.choice(ready), dialogue, results.append, suffix)
         self.wait(lambda: bool(results), "a request was never answered")
         return results[0]

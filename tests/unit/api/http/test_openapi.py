@@ -12,7 +12,7 @@ import pytest
 from quorate.api.http import documents, problems
 from quorate.api.http.handlers import buckets, health, operator_actions
 from quorate.api.http.problems import PROBLEMS, Problem
-from quorate.api.http.routes import COMMON, COMMON_OF_CHANGES, ROUTES
+from quorate.api.http.routes import COMMON_ANSWERS, COMMON_WRITE_ANSWERS, ROUTES
 from quorate.api.http.routing import Router
 from quorate.interface.reports import documents as core_documents
 from tests.unit.http_session import Session, run
@@ -102,7 +102,9 @@ def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
                 named.add(str(node.value))
     own = {"unavailable", "overloaded", "outcome-unknown", "wrong-type"}
     assert named | own == set(PROBLEMS)
-    declared = {answer.status for route in ROUTES for answer in (*route.answers, *COMMON, *COMMON_OF_CHANGES)}
+    declared = {
+        answer.status for route in ROUTES for answer in (*route.answers, *COMMON_ANSWERS, *COMMON_WRITE_ANSWERS)
+    }
     # A wrong method, and our own bugs, are not answers of any one call.
     assert {status for status, _ in PROBLEMS.values()} - declared == {405, 500}
 

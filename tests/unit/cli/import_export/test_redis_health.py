@@ -11,8 +11,8 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.import_export.redis import source as source_module
 from quorate.cli.import_export.redis.contents import plans
-from quorate.cli.import_export.redis.servers import Pace, Server
-from quorate.cli.import_export.redis.source import Health, Room, wait_for_primary
+from quorate.cli.import_export.redis.servers import PageSizer, Server
+from quorate.cli.import_export.redis.source import HealthWatcher, ReplyLimits, wait_for_primary
 
 CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
 REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}
@@ -35,13 +35,13 @@ class ScriptedRedis(Server):
 
 def checked(**changes):
     server = ScriptedRedis(CACHE, CACHE | changes)
-    return Health(server.info()).check(server)
+    return HealthWatcher(server.info()).check(server)
 
 
 def test_requests_to_redis_are_sized_to_fit_its_free_memory():
     room = checked()
     assert 2 * room.page_bytes < room.element_bytes_max < 4 * MIB
-    assert checked(maxmemory=0) == Room()
+    assert checked(maxmemory=0) == ReplyLimits()
 
 
 def test_a_full_redis_is_imported_only_if_reading_it_evicts_no_key():
@@ -75,7 +75,7 @@ def test_replies_in_flight_are_bounded():
 
 @pytest.mark.parametrize("sizes", [[MIB // 2] * 50, [10] * 20_000 + [MIB // 2] * 50, [MIB // 2] * 50 + [10] * 20_000])
 def test_pages_stay_small_wherever_the_large_elements_are(sizes):
-    pace, done, pages = Pace(left=len(sizes), left_bytes=sum(sizes)), 0, []
+    pace, done, pages = PageSizer(left=len(sizes), left_bytes=sum(sizes)), 0, []
     while page := sizes[done : done + pace.count]:
         pages.append(sum(page))
         done += len(page)
@@ -85,7 +85,7 @@ def test_pages_stay_small_wherever_the_large_elements_are(sizes):
 
 def test_a_keys_size_is_checked_before_the_key_is_read():
     def plan(kind, replies):
-        return plans(ScriptedRedis(replies=replies), {b"k": kind}, Room(MIB, 4 * MIB))[b"k"]
+        return plans(ScriptedRedis(replies=replies), {b"k": kind}, ReplyLimits(MIB, 4 * MIB))[b"k"]
 
     assert plan(b"hash", {b"MEMORY": MIB // 2, b"HLEN": 400}).pace.count >= 400
     assert plan(b"hash", {b"MEMORY": 100 * MIB, b"HLEN": 400}).pace.count == 1

@@ -8,7 +8,7 @@ import hiredis
 import pytest
 
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
-from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
+from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, PageSizer, Server, pages
 from quorate.values.collections.members import TOO_MUCH
 
 LARGE = bytes(4 * MIB)
@@ -30,6 +30,6 @@ def request(done: int, last: Any, count: int) -> Command:
 @pytest.mark.parametrize(("small", "large"), [(0, 0), (FIRST_COUNT, 0), (2_000, 0), (0, 40), (700, 40)])
 def test_paged_reads_from_redis_return_every_element_once(small: int, large: int) -> None:
     server = OneList([b"%d" % number for number in range(small)] + [LARGE] * large)
-    found = list(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, Pace()))
+    found = list(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, PageSizer()))
     assert [element for page in found for element in page] == server.elements
     assert len(found) < 40 + small // 100 + large

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.cli.main import run
-from quorate.cli.output.hosts import common_end, strip_common_domain
+from quorate.cli.output.hosts import common_domain, strip_common_domain
 from tests.sampling import examples
 from tests.unit.cli.scripted_node import ScriptedNode
 
@@ -159,7 +159,7 @@ def test_wide_terminals_get_more_columns_and_pipes_get_all_of_them(show: Callabl
     ],
 )
 def test_the_common_suffix_of_names_is_found(names: list[str], end: str) -> None:
-    assert common_end(names) == end
+    assert common_domain(names) == end
 
 
 @pytest.mark.extended

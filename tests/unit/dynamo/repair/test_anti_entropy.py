@@ -10,7 +10,7 @@ from quorate.base.errors import StorageError
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.dynamo.gossip.gossip import GossipSyn
-from quorate.dynamo.repair.anti_entropy import MUCH_MOVED
+from quorate.dynamo.repair.anti_entropy import MANY_RECORDS_MOVED
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.upkeep.repair.anti_entropy import ranges_text
@@ -66,7 +66,7 @@ def test_anti_entropy_skips_an_unusable_peer() -> None:
 def test_a_large_difference_triggers_another_exchange_immediately() -> None:
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=1_000_000), anti_entropy=True)
     cluster.world.run(10_000)
-    for index, key in enumerate(names(6 * MUCH_MOVED)):
+    for index, key in enumerate(names(6 * MANY_RECORDS_MOVED)):
         plant(cluster, 1 + index % 2, key, record_of(b"v"))
     cluster.nodes[3].anti_entropy._due_ms = 0.0
     cluster.world.run(30_000)

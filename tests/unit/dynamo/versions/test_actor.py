@@ -14,8 +14,8 @@ from quorate.dynamo.versions.actor import (
     epoch_of,
     first_epoch,
     make_actor,
+    may_reuse_marker,
     member_of,
-    vouches,
 )
 from tests.sampling import examples
 
@@ -37,12 +37,12 @@ def test_values_that_do_not_fit_an_actor_raise_an_assertion(member: int, epoch: 
 
 
 def test_a_store_reuses_its_own_epoch_marker_unless_it_is_below_the_epoch_floor() -> None:
-    assert vouches(make_actor(3, 10), 10, 3)
-    assert vouches(make_actor(3, 11), 10, 3)
-    assert not vouches(make_actor(3, 9), 10, 3), "from before an unclean stop"
-    assert not vouches(make_actor(4, 11), 10, 3), "another member's"
-    assert not vouches(0, 0, 3), "no marker"
-    assert not vouches(0, 0, 0), "no marker is nobody's"
+    assert may_reuse_marker(make_actor(3, 10), 10, 3)
+    assert may_reuse_marker(make_actor(3, 11), 10, 3)
+    assert not may_reuse_marker(make_actor(3, 9), 10, 3), "from before an unclean stop"
+    assert not may_reuse_marker(make_actor(4, 11), 10, 3), "another member's"
+    assert not may_reuse_marker(0, 0, 3), "no marker"
+    assert not may_reuse_marker(0, 0, 0), "no marker is nobody's"
 
 
 def test_epochs_are_issued_in_order_and_only_below_the_reserved_ceiling() -> None:

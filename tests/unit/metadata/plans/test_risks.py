@@ -10,7 +10,7 @@ from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.plans.risks import RISKS_MAX, refused_for_good, risks
+from quorate.metadata.plans.risks import RISKS_MAX, permanently_refused, risks
 from quorate.metadata.plans.succession import advance_stage, with_buckets, with_changes
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import come_back_empty, stocked
@@ -107,14 +107,14 @@ def test_buckets_that_need_more_nodes_than_remain_are_reported() -> None:
         ("abc", {}),
     ):
         metadata = cluster(hosts, table)
-        refused = refused_for_good(metadata)
+        refused = permanently_refused(metadata)
         assert {risk.bucket: risk.remedy.split("`")[1].partition("set ")[2] for risk in refused} == expected
         for risk in refused:
             _, *values = risk.remedy.split("`")[1].partition("set ")[2].split()
             changes = dict(value.split("=") for value in values)
             name = DEFAULTS if risk.bucket is None else risk.bucket.encode()
             metadata = msgspec.structs.replace(metadata, buckets=with_changes(metadata, name, changes))
-        assert refused_for_good(metadata) == []
+        assert permanently_refused(metadata) == []
 
 
 def test_hosts_count_within_each_region() -> None:

@@ -169,6 +169,6 @@ def test_optional_tls_with_a_client_ca_warns(
     optional = replace(configuration, tls_client_ca=str(tmp_path / "ca.pem"), tls_optional=True)
     first = replace(optional, tls_optional=from_the_start)
     reloading = ConfigurationReloader(first, lambda: optional)
-    ClientTls(first).obey(reloading, MagicMock(), MagicMock())
+    ClientTls(first).follow_settings(reloading, MagicMock(), MagicMock())
     reloading.reload()
     assert sum(one.levelno == logging.WARNING and "tls_client_ca" in one.message for one in caplog.records) == 1

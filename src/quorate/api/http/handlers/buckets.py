@@ -20,7 +20,7 @@ from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICA
 from quorate.data.tables import protection
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
-from quorate.dynamo.ring.buckets import DEFAULTS, FOLLOW, BucketProperties, Conflicts, Durability, PlacementMode
+from quorate.dynamo.ring.buckets import DEFAULTS, USE_DEFAULT, BucketProperties, Conflicts, Durability, PlacementMode
 from quorate.interface.reports.bucket_sizes import SizesPage, SizesRequest
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.values.versions.context_tokens import encode_context
@@ -219,5 +219,5 @@ def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumD
 def _text(value: object) -> str:
     """Format a property's value as on the command line, which is the form that the store parses."""
     if value is None:
-        return FOLLOW
+        return USE_DEFAULT
     return str(value).lower() if isinstance(value, bool) else str(value)

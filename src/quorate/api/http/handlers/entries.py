@@ -264,9 +264,9 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
             value = None if edit.value is None else _value(session, edit.value)
             return await entries.change_element(session, key, b"%d" % edit.index, bytes_of(edit.seen), value)
         case SetEdit():
-            return await entries.if_key(session, key, edit.exists, partial(_set, key, edit))
+            return await entries.run_if_existence_matches(session, key, edit.exists, partial(_set, key, edit))
         case AppendEdit():
-            return await entries.if_key(session, key, edit.exists, partial(_append, key, edit))
+            return await entries.run_if_existence_matches(session, key, edit.exists, partial(_append, key, edit))
         case RemoveEdit(type="stream"):
             ids = [parse_id(bytes_of(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))

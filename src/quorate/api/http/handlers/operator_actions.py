@@ -62,7 +62,7 @@ class JoinRequest(Request, frozen=True, kw_only=True):
     """A region whose candidates all join. Give either this or `node`."""
 
 
-class Loses(Request, frozen=True, kw_only=True):
+class MayLoseData(Request, frozen=True, kw_only=True):
     """An action that gives up members' data. If transactions could remain half-applied, it needs one of these
     fields."""
 
@@ -72,7 +72,7 @@ class Loses(Request, frozen=True, kw_only=True):
     """Keep all keys, even if some transactions are half-applied."""
 
 
-class LeaveRequest(Loses, frozen=True, kw_only=True):
+class LeaveRequest(MayLoseData, frozen=True, kw_only=True):
     """Remove a member, or all members in a region."""
 
     stopped: bool = False
@@ -85,7 +85,7 @@ class LeaveRequest(Loses, frozen=True, kw_only=True):
     """A region whose members all leave. Give either this or `node`."""
 
 
-class ReplaceRequest(Loses, frozen=True, kw_only=True):
+class ReplaceRequest(MayLoseData, frozen=True, kw_only=True):
     """Replace a member with a candidate."""
 
     stopped: bool = False
@@ -123,7 +123,7 @@ class AbortRequest(Request, frozen=True, kw_only=True):
     """Abort the change in progress."""
 
 
-class ForceRequest(Loses, frozen=True, kw_only=True):
+class ForceRequest(MayLoseData, frozen=True, kw_only=True):
     """Remove permanently lost members without a majority."""
 
     lost: Annotated[list[NodeName], msgspec.Meta(min_length=1, max_length=MEMBERS_MAX)]
@@ -147,7 +147,7 @@ async def replace(call: Call) -> web.StreamResponse:
 
 
 async def _remove(call: Call, change: MembershipChange, how: LeaveRequest | ReplaceRequest) -> web.StreamResponse:
-    change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy(how))
+    change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy_of(how))
     return await _grant(call, change, how.commit)
 
 
@@ -169,7 +169,7 @@ async def repair(call: Call) -> web.StreamResponse:
         check_bucket_name(bucket)
     what = f"of bucket {request.bucket}" if request.bucket is not None else "of all buckets"
     warning = f"this node is now checking every record {what}. Send the same request to each other node"
-    intent = _intent(call, "repair", [bucket.hex()], [warning])
+    intent = _make_plan(call, "repair", [bucket.hex()], [warning])
     if request.commit is None:
         return json_answer(intent)
     _check_commit(request.commit, intent)
@@ -182,7 +182,7 @@ async def abort(call: Call) -> web.StreamResponse:
     if plan is None:
         raise Problem(_REFUSED, "no membership change is in progress")
     warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
-    intent = _intent(call, "abort", [plan], [warning], versioned=False)
+    intent = _make_plan(call, "abort", [plan], [warning], versioned=False)
     if request.commit is None:
         return json_answer(intent)
     _check_commit(request.commit, intent)
@@ -204,8 +204,8 @@ async def force(call: Call) -> web.StreamResponse:
         f"{', '.join(staying) or 'nobody'}: the remaining members. Never do this while a lost member may still be "
         "running",
     ]
-    even_if_running, remedy = request.even_if_running, _remedy(request)
-    intent = _intent(
+    even_if_running, remedy = request.even_if_running, _remedy_of(request)
+    intent = _make_plan(
         call, "force", [*lost, str(even_if_running), *([] if remedy == Remedy() else [repr(remedy)])], warnings
     )
     if request.commit is None:
@@ -218,7 +218,7 @@ async def force(call: Call) -> web.StreamResponse:
     return json_answer((await ask(begin, lost, refused=_REFUSED)).document, ACCEPTED)
 
 
-def _remedy(request: Loses) -> Remedy:
+def _remedy_of(request: MayLoseData) -> Remedy:
     return Remedy(request.delete_buckets, request.accept_partial_transactions)
 
 
@@ -241,7 +241,7 @@ async def _grant(call: Call, change: MembershipChange, plan_id: str | None) -> w
     return json_answer((await ask(call.store.commit, change, plan_id, refused=_REFUSED)).document, ACCEPTED)
 
 
-def _intent(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
+def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
     """Make the plan of an action. Its id depends on `parts`, and if it is `versioned`, on the ring's version."""
     version = call.store.ring().version
     text = "\n".join([kind, str(version if versioned else ""), *parts])

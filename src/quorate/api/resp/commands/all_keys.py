@@ -66,10 +66,10 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
     # The cursor becomes invalid if the slots change, because continuing would miss keys.
     cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_database(call), xxh3_64_intdigest(owned))
-    cursor = await cursors.text_of(call, subject, begin)
+    cursor = await cursors.position_of(call, subject, begin)
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name, call.scanned_min)
     names = [name for name in _names_for_client(call, names) if not owned or owned[slot_of_name(name)]]
-    number = cursors.number_of(call, subject, cursor, begin)
+    number = cursors.store_cursor(call, subject, cursor, begin)
     return replies.array([replies.bulk(b"%d" % number), replies.bulks(names)])
 
 

@@ -75,7 +75,7 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
     return popping(queues.Take(list(dict.fromkeys(named)), kind, last, count), reply_of)
 
 
-def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
+def _single_pop_command(name: str, kind: bytes, last: bool, which: str) -> Command:
     """Define a command of the form `BLPOP key [key …] timeout`."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
@@ -87,7 +87,7 @@ def _single(name: str, kind: bytes, last: bool, which: str) -> Command:
     return blocking(name, parse, (3, ANY_NUMBER), summary, WRITE, "list" if kind == LIST else "sorted-set")
 
 
-def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
+def _parse_multi_pop(call: Call, arguments: list[bytes], kind: bytes) -> Request:
     """Parse `numkeys key [key …] end [COUNT n]`."""
     at = 1 + _positive(arguments[0], "numkeys")
     if at >= len(arguments):
@@ -100,18 +100,18 @@ def _multiple(call: Call, arguments: list[bytes], kind: bytes) -> Request:
     return _pop(call, arguments[1:at], kind, last, count, _encode_many_members)
 
 
-def _blocking_multiple(name: str, kind: bytes, summary: str, group: str) -> Command:
+def _multi_pop_command(name: str, kind: bytes, summary: str, group: str) -> Command:
     """Define BLMPOP or BZMPOP, which take a timeout followed by the arguments of LMPOP or ZMPOP."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
-        return _multiple(call, arguments[2:], kind)._replace(timeout_ms=_timeout_ms(arguments[1]))
+        return _parse_multi_pop(call, arguments[2:], kind)._replace(timeout_ms=_timeout_ms(arguments[1]))
 
     return blocking(name, parse, (5, ANY_NUMBER), summary, WRITE, group, (3, 3, 1), 2)
 
 
 async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key …] LEFT | RIGHT [COUNT n]"""
-    request = _multiple(call, arguments[1:], LIST)
+    request = _parse_multi_pop(call, arguments[1:], LIST)
     lists.require_order(call, request.keys)
     assert request.pop is not None
     take, encode = request.pop
@@ -128,13 +128,13 @@ def _move(call: Call, arguments: list[bytes]) -> Request:
 
 
 COMMANDS = [
-    _single("blpop", LIST, False, "first element of a list"),
-    _single("brpop", LIST, True, "last element of a list"),
-    _single("bzpopmin", SORTED_SET, False, "member with the lowest score"),
-    _single("bzpopmax", SORTED_SET, True, "member with the highest score"),
+    _single_pop_command("blpop", LIST, False, "first element of a list"),
+    _single_pop_command("brpop", LIST, True, "last element of a list"),
+    _single_pop_command("bzpopmin", SORTED_SET, False, "member with the lowest score"),
+    _single_pop_command("bzpopmax", SORTED_SET, True, "member with the highest score"),
     on_keys("lmpop", lmpop, 4, ANY_NUMBER, "Take elements of the first list that has any", WRITE, "list", (2, 2, 1), 1),
-    _blocking_multiple("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
-    _blocking_multiple("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),
+    _multi_pop_command("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
+    _multi_pop_command("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),
     blocking("blmove", _move, (6, 6), "LMOVE, and wait for an element if there is none", WRITE, "list", (1, 2, 1)),
     blocking("brpoplpush", _move, (4, 4), "RPOPLPUSH, and wait if there is no element", WRITE, "list", (1, 2, 1)),
 ]

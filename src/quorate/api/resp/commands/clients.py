@@ -29,14 +29,18 @@ _FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"S
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _UNBLOCKED: Final = replies.error("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
 _NO_SUCH_CLIENT: Final = replies.error("ERR", "No such client")
-_KNOWN: Final = "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, TRACKING, CACHING, NO-EVICT, NO-TOUCH"
+_SUPPORTED: Final = (
+    "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, TRACKING, CACHING, NO-EVICT, NO-TOUCH"
+)
 _TRACKING_FLAGS: Final = (b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP")
 _NO_TARGET: Final = "The client ID you want redirect to does not exist, or belongs to another user"
-_AGAIN: Final = "before disabling tracking for this client, and then re-enabling it with a different mode"
+_DISABLE_TRACKING_FIRST: Final = (
+    "before disabling tracking for this client, and then re-enabling it with a different mode"
+)
 
 
 def client(connection: RespConnection, arguments: list[bytes]) -> None:
-    connection.client_release = first_release.LATER
+    connection.client_release = first_release.LATER_RELEASE
     account = connection.account
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"TRACKING", mode, *options] if mode.upper() == b"ON":
@@ -69,7 +73,7 @@ def answer(server: RespListener, question: list[bytes], caller: RespConnection |
     clients = cast("dict[int, RespConnection]", server.connections)
     match question:
         case [b"LIST", *options]:
-            return list(map(_line, _listed(clients, options)))
+            return list(map(_client_info_line, _select_for_list(clients, options)))
         case [b"KILL", *options]:
             return _kill(clients, options, caller)
         case [b"UNBLOCK", number, how, user]:
@@ -92,7 +96,7 @@ def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> byte
         case [b"ID"]:
             return replies.integer(connection.number)
         case [b"INFO"]:
-            return replies.bulk(_line(connection))
+            return replies.bulk(_client_info_line(connection))
         case [b"TRACKING", mode, *_] if mode.upper() == b"OFF":
             connection.end_tracking()
         case [b"CACHING", choice]:
@@ -109,7 +113,7 @@ def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> byte
         case _:
             shown = replies.shown(action)
             raise CallerError(
-                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: {_KNOWN}"
+                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: {_SUPPORTED}"
             )
     return replies.OK
 
@@ -131,7 +135,7 @@ def _local_address(connection: RespConnection) -> str:
     return f"{local[0]}:{local[1]}" if isinstance(local, tuple) else ""
 
 
-def _line(connection: RespConnection) -> bytes:
+def _client_info_line(connection: RespConnection) -> bytes:
     """Describe a client with Redis's fields. `cmd` is its last unanswered command, and unmeasured buffers show 0."""
     subscribed = [0] * 3 if connection.subscriber is None else list(map(len, connection.subscriber.names))
     queued, usage = connection.transaction, connection.pending[-1].usage if connection.pending else None
@@ -151,15 +155,15 @@ def _line(connection: RespConnection) -> bytes:
     ).encode()
 
 
-def _listed(clients: dict[int, RespConnection], options: list[bytes]) -> list[RespConnection]:
+def _select_for_list(clients: dict[int, RespConnection], options: list[bytes]) -> list[RespConnection]:
     """Select the clients for CLIENT LIST [TYPE type | ID id …]."""
     if len(options) < 2 or options[0].upper() != b"ID":
-        return _matching(clients, dict(clauses(options, 0, {b"TYPE": 1})))
+        return _matching_clients(clients, dict(clauses(options, 0, {b"TYPE": 1})))
     numbers = dict.fromkeys([integer(text, "an id", 0, INTEGER_MAX, "Invalid client ID") for text in options[1:]])
     return [clients[number] for number in numbers if number in clients]
 
 
-def _matching(
+def _matching_clients(
     clients: dict[int, RespConnection], filters: dict[bytes, list[bytes]], caller: RespConnection | None = None
 ) -> list[RespConnection]:
     found = list(clients.values())
@@ -190,7 +194,7 @@ def _field(connection: RespConnection, name: bytes) -> str:
 
 
 def _kill(clients: dict[int, RespConnection], options: list[bytes], caller: RespConnection | None) -> list[bytes]:
-    found = _matching(clients, {b"SKIPME": [b"yes"], **dict(clauses(options, 0, _FILTERS))}, caller)
+    found = _matching_clients(clients, {b"SKIPME": [b"yes"], **dict(clauses(options, 0, _FILTERS))}, caller)
     for other in found:
         if other is caller:
             other.server.scheduler.call_soon(other.close_after_replies)
@@ -260,13 +264,13 @@ def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[
     if added and b"BCAST" not in options:
         raise CallerError("PREFIX option requires BCAST mode to be enabled")
     if (b"BCAST" in before) != (b"BCAST" in options):
-        raise CallerError(f"You can't switch BCAST mode on/off {_AGAIN}")
+        raise CallerError(f"You can't switch BCAST mode on/off {_DISABLE_TRACKING_FIRST}")
     if b"BCAST" in options and options & {b"OPTIN", b"OPTOUT"}:
         raise CallerError("OPTIN and OPTOUT are not compatible with BCAST")
     if {b"OPTIN", b"OPTOUT"} <= options:
         raise CallerError("You can't use both OPTIN and OPTOUT")
     if {b"OPTIN", b"OPTOUT"} <= options | before:
-        raise CallerError(f"You can't switch OPTIN/OPTOUT mode {_AGAIN}")
+        raise CallerError(f"You can't switch OPTIN/OPTOUT mode {_DISABLE_TRACKING_FIRST}")
     prefixes = sorted({*added, *([] if tracker is None else tracker.prefixes)})
     if len(prefixes) > limits.TRACKED_PREFIXES_MAX or any(len(one) > limits.KEY_BYTES_MAX for one in added):
         raise CallerError(

@@ -104,7 +104,7 @@ def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         cursors, subject = call.connection.server.scan_cursors, kind + canonical_name(*call.key(arguments[1]))
         begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
-        after = (await cursors.text_of(call, subject, begin)).encode("latin-1")
+        after = (await cursors.position_of(call, subject, begin)).encode("latin-1")
         options = parse_options(arguments, 3, _ELEMENT_SCAN)
         if b"NOVALUES" in options and kind != HASH:
             raise CallerError("NOVALUES option can only be used in HSCAN")
@@ -116,7 +116,7 @@ def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None
                 parts.append(replies.bulk(member))
                 if encode is not None and b"NOVALUES" not in options:
                     parts.append(encode(value, False))
-        cursor = b"%d" % cursors.number_of(call, subject, last.decode("latin-1"), begin)
+        cursor = b"%d" % cursors.store_cursor(call, subject, last.decode("latin-1"), begin)
         return replies.array([replies.bulk(cursor), replies.array(parts)])
 
     return run

@@ -28,7 +28,7 @@ _REFUSAL_DELAY_MS = 5.0
 
 def hello(connection: RespConnection, arguments: list[bytes]) -> None:
     """HELLO [2|3 [AUTH user password] [SETNAME name]]. If any part fails, nothing changes."""
-    connection.client_release = first_release.LATER
+    connection.client_release = first_release.LATER_RELEASE
     resp3 = connection.resp3
     if len(arguments) > 1:
         if arguments[1] not in (b"2", b"3"):
@@ -95,7 +95,7 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
         connection.runs_alone = False
         if isinstance(outcome, Login):
             connection.log_in(outcome)
-            logins.welcome(outcome, connection.address)
+            logins.log_login(outcome, connection.address)
             pending.fill(accepted())
         elif outcome.retry_after_ms:
             pending.fill(replies.failure(Failure("overloaded", outcome.message, [], outcome.retry_after_ms)))
@@ -122,7 +122,7 @@ def echo(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.bulk(arguments[1]))
 
 
-def agree(connection: RespConnection, arguments: list[bytes]) -> None:
+def reply_ok(connection: RespConnection, arguments: list[bytes]) -> None:
     """Accept READONLY, READWRITE or ASKING. They change nothing, because any node serves any key."""
     connection.reply(replies.OK)
 
@@ -192,7 +192,7 @@ COMMANDS = [
     Command("ping", ping, 1, 2, "Test the connection", CONNECTION, group="connection"),
     Command("echo", echo, 2, 2, "Return the argument", CONNECTION, group="connection"),
     _SELECT,
-    Command("readonly", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
-    Command("readwrite", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
-    Command("asking", agree, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
+    Command("readonly", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
+    Command("readwrite", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
+    Command("asking", reply_ok, 1, 1, "Accepted; changes nothing", CONNECTION, group="cluster"),
 ]

@@ -19,10 +19,10 @@ from quorate.data.types.geo import Hit, Point, Search
 _GROUP: Final = "geo"
 _UNITS_M: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 _EXTRAS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
-_COMMON: Final = {b"COUNT": 1, **dict.fromkeys((b"ANY", b"ASC", b"DESC", *_EXTRAS), 0)}
+_SEARCH_OPTIONS: Final = {b"COUNT": 1, **dict.fromkeys((b"ANY", b"ASC", b"DESC", *_EXTRAS), 0)}
 """The options of all searches, each with the number of its values."""
-_AREAS: Final = {**_COMMON, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
-_STORES: Final = {**_COMMON, b"STORE": 1, b"STOREDIST": 1}
+_AREAS: Final = {**_SEARCH_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_STORES: Final = {**_SEARCH_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
 _ENCODED_PER_STEP: Final = 512
 
 Options = dict[bytes, list[bytes]]
@@ -156,7 +156,7 @@ def _by_radius(name: str, center: bytes, may_store: bool) -> Command:
     start = 4 + _AREAS[center]
 
     def parse(arguments: list[bytes]) -> tuple[Options, bytes | None]:
-        options = dict(clauses(arguments, start, _STORES if may_store else _COMMON))
+        options = dict(clauses(arguments, start, _STORES if may_store else _SEARCH_OPTIONS))
         store = _last_of(options, b"STORE", b"STOREDIST")
         options |= {center: arguments[2 : start - 2], b"BYRADIUS": arguments[start - 2 : start]}
         return options, None if store is None else options[store][0]

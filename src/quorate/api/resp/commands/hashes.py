@@ -230,7 +230,7 @@ _hscan: Final = scan_command(HASH, replies.optional)
 
 COMMANDS = [
     on_key("hset", hset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP).handled_by(
-        plain.hset_or(handler_of(hset))
+        plain.fast_hset_handler(handler_of(hset))
     ),
     on_key("hmset", hmset, 4, VERY_MANY, "Set fields of a hash", WRITE, _GROUP),
     on_key("hsetnx", hsetnx, 4, 4, "Set a field of a hash if it does not exist", WRITE, _GROUP),

@@ -105,8 +105,14 @@ def in_sequence(name: str, general: Handler) -> Handler:
     if name == "get":
         return _get_in_sequence
     if name in ("incr", "incrby", "decr", "decrby"):
-        return add_or(1 if name.startswith("i") else -1, general, True)
-    return set_or(general, True) if name == "set" else hset_or(general, True) if name == "hset" else general
+        return fast_increment_handler(1 if name.startswith("i") else -1, general, True)
+    return (
+        fast_set_handler(general, True)
+        if name == "set"
+        else fast_hset_handler(general, True)
+        if name == "hset"
+        else general
+    )
 
 
 def _put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in_sequence: bool) -> None:
@@ -116,7 +122,7 @@ def _put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in
         connection.store.put(request, reply)
 
 
-def set_or(general: Handler, is_in_sequence: bool = False) -> Handler:
+def fast_set_handler(general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of SET. It passes other options, errors and oversized values to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -136,7 +142,7 @@ def set_or(general: Handler, is_in_sequence: bool = False) -> Handler:
     return handler
 
 
-def add_or(sign: int, general: Handler, is_in_sequence: bool = False) -> Handler:
+def fast_increment_handler(sign: int, general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of INCR and INCRBY, or of DECR and DECRBY if `sign` is -1. Unusual amounts go to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -152,7 +158,7 @@ def add_or(sign: int, general: Handler, is_in_sequence: bool = False) -> Handler
     return handler
 
 
-def hset_or(general: Handler, is_in_sequence: bool = False) -> Handler:
+def fast_hset_handler(general: Handler, is_in_sequence: bool = False) -> Handler:
     """Return the handler of HSET. It passes several fields, errors and oversized arguments to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:

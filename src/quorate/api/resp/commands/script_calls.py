@@ -55,7 +55,7 @@ class ScriptCalls:
         self._call.in_script = True
         try:
             started = self._start(arguments)
-            return started if isinstance(started, bytes) else steps.immediately(started)
+            return started if isinstance(started, bytes) else steps.run_synchronously(started)
         except CallerError as error:
             return replies.caller_error(error)
         finally:

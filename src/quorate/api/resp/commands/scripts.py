@@ -193,7 +193,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"KILL" and not rest:
         return _kill(call)
     if action == b"RESTORE" and rest and options[1:] in ([], *[[policy] for policy in _POLICIES]):
-        await _load_libraries(call, _codes_in(rest[0]), options[1] if rest[1:] else b"APPEND")
+        await _load_libraries(call, _library_sources_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
         await stored.change(call, partial(_without_library, rest[0], _may_be_repeat(call)))
     elif action == b"FLUSH" and options in ([], [b"ASYNC"], [b"SYNC"]):
@@ -233,7 +233,7 @@ def _without_library(name: bytes, missing_ok: bool, present: Sequence[Library]) 
     return kept
 
 
-def _codes_in(payload: bytes) -> list[bytes]:
+def _library_sources_in(payload: bytes) -> list[bytes]:
     content_type, body = dumps.parse(payload)
     try:
         return msgspec.json.decode(body if content_type == _DUMP_CONTENT_TYPE else b"", type=list[bytes])

@@ -66,7 +66,7 @@ async def set_(call: Call, arguments: list[bytes]) -> bytes:
     return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
 
 
-def _test(options: dict[bytes, Any]) -> strings.Test | None:
+def _test(options: dict[bytes, Any]) -> strings.ValueCondition | None:
     """Return the test of the current value that IFEQ, IFNE, IFDEQ or IFDNE requests, if any."""
     name = next((name for name in _COMPARISONS if name in options), None)
     if name is None:
@@ -174,7 +174,7 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
 
 def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Command:
     command = on_key(name, partial(add, sign=sign), arguments, arguments, summary, WRITE, "string")
-    return command.handled_by(plain.add_or(sign, command.handler))
+    return command.handled_by(plain.fast_increment_handler(sign, command.handler))
 
 
 COMMANDS = [
@@ -185,7 +185,7 @@ COMMANDS = [
     on_key("substr", getrange, 4, 4, "A part of a value", READ, _GROUP),
     on_keys("lcs", lcs, 3, ANY_NUMBER, "The longest common subsequence of two values", READ, _GROUP, (1, 2, 1)),
     on_key("digest", digest, 2, 2, "The hash of a value", READ, _GROUP),
-    on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.set_or(handler_of(set_))),
+    on_key("set", set_, 3, ANY_NUMBER, "Set a key", WRITE, _GROUP).handled_by(plain.fast_set_handler(handler_of(set_))),
     on_key("setnx", setnx, 3, 3, "Set a key if it does not exist", WRITE, _GROUP),
     on_key("getset", getset, 3, 3, "Set a key and return its old value", WRITE, _GROUP),
     on_key("setex", setex, 4, 4, "Set a key with a TTL in seconds", WRITE, _GROUP),

@@ -26,12 +26,12 @@ from quorate.cli.import_export.redis.servers import (
     PAGE_BYTES,
     Command,
     KeyRefused,
-    Pace,
+    PageSizer,
     Server,
     encode,
     pages,
 )
-from quorate.cli.import_export.redis.source import Room, Shard
+from quorate.cli.import_export.redis.source import ReplyLimits, Shard
 
 _SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}
 _WORDS_OF_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}
@@ -83,7 +83,7 @@ def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys:
 
 def _plan_of_copy(kind: Any) -> Plan:
     """Plan how to read a key from Quorate. It needs no measuring, because a node limits its own replies."""
-    return Plan(Pace(first_count(kind)))
+    return Plan(PageSizer(first_count(kind)))
 
 
 def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
@@ -146,7 +146,9 @@ def _put_registers(key: bytes, registers: bytes) -> Command:
     return b"KV.PUT", key, document, b"TYPE", _HYPERLOGLOG_TYPE
 
 
-def _members(server: Server, key: bytes, kind: bytes, page: Any, pace: Pace, field_ttls: bool) -> Iterator[Command]:
+def _members(
+    server: Server, key: bytes, kind: bytes, page: Any, pace: PageSizer, field_ttls: bool
+) -> Iterator[Command]:
     scan, add = _SCANS[kind]
     while True:
         cursor, words = page
@@ -197,7 +199,7 @@ def digest(content: Content) -> int:
 class Plan(NamedTuple):
     """How to read one key from Redis within its memory limits."""
 
-    pace: Pace
+    pace: PageSizer
     reply_bytes: int = 0
     """The largest possible size of the first reply."""
     refusal: str = ""
@@ -210,36 +212,36 @@ def first_count(kind: Any) -> int:
     return FIRST_COUNT if kind in (b"list", b"stream") else COUNT_MAX
 
 
-def plans(server: Server, kinds: dict[bytes, Any], room: Room) -> dict[bytes, Plan]:
+def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[bytes, Plan]:
     """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each.
 
     The plans ensure that no request has a reply that Redis lacks the memory for.
     """
-    questions = {key: _questions(kind, key) for key, kind in kinds.items()}
+    questions = {key: _size_queries(kind, key) for key, kind in kinds.items()}
     replies = iter(list(server.pipeline_commands(command for commands in questions.values() for command in commands)))
     return {key: _plan(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}
 
 
-def _questions(kind: Any, key: bytes) -> list[Command]:
+def _size_queries(kind: Any, key: bytes) -> list[Command]:
     if kind in _LENGTHS:
         return [(b"MEMORY", b"USAGE", key, b"SAMPLES", _SAMPLES), (_LENGTHS[kind], key)]
     return [(b"STRLEN", key)] if kind == b"string" else []
 
 
-def _plan(kind: Any, replies: list[Any], room: Room) -> Plan:
+def _plan(kind: Any, replies: list[Any], room: ReplyLimits) -> Plan:
     if not replies:
-        return Plan(Pace())
+        return Plan(PageSizer())
     if not all(isinstance(reply, int) for reply in replies):  # Some hosted services disable MEMORY.
-        return Plan(Pace(1, room.page_bytes), room.page_bytes)
+        return Plan(PageSizer(1, room.page_bytes), room.page_bytes)
     size_bytes, length = replies[0], 1 if kind == b"string" else max(1, replies[1])
     if kind == b"string" and size_bytes > VALUE_BYTES_CEILING:
-        return Plan(Pace(), refusal=f"Quorate cannot store a string of {size_bytes} bytes")
+        return Plan(PageSizer(), refusal=f"Quorate cannot store a string of {size_bytes} bytes")
     if size_bytes // length > room.element_bytes_max:
         refusal = f"Redis would evict other keys to send {size_bytes // length} bytes at once. Raise its maxmemory"
-        return Plan(Pace(), refusal=refusal)
+        return Plan(PageSizer(), refusal=refusal)
     # Redis does not report where the large elements are. If the key exceeds its free memory, all pages are short.
     count_max = FIRST_COUNT if size_bytes > room.element_bytes_max else COUNT_MAX
-    return Plan(Pace(first_count(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
+    return Plan(PageSizer(first_count(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
 
 
 def registers_in(value: bytes) -> bytes | None:

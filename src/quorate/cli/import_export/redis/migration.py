@@ -24,7 +24,7 @@ import msgspec
 from quorate.base.errors import CallerError, Forbidden, PeerError, Unavailable
 from quorate.base.plain_text import printable_line
 from quorate.cli.connections.link import CONNECT_TIMEOUT_S
-from quorate.cli.connections.tls import encrypted
+from quorate.cli.connections.tls import wrap_in_tls
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.journal import (
@@ -151,7 +151,7 @@ def _target(settings: Settings, database: int) -> Server:
     def connect() -> socket.socket:
         text = next(addresses)
         address = parse_address(text, "--node")
-        return encrypted(socket.create_connection(address, CONNECT_TIMEOUT_S), address[0], text)
+        return wrap_in_tls(socket.create_connection(address, CONNECT_TIMEOUT_S), address[0], text)
 
     password = settings.cluster.password
     greeting: list[Command] = [(b"AUTH", *map(os.fsencode, login_arguments(password)))] if password else []

@@ -173,7 +173,7 @@ def encode(command: Command) -> bytes:
 
 
 @dataclass
-class Pace:
+class PageSizer:
     """Chooses `count`, the number of elements in the next page, from the size of the last page.
 
     `left` and `left_bytes` describe the unread part of the collection, if they are known.
@@ -200,7 +200,7 @@ class Pace:
         self.count = max(1, count)
 
 
-def pages(server: Server, reply: Any, request: Request, pace: Pace) -> Iterator[list[Any]]:
+def pages(server: Server, reply: Any, request: Request, pace: PageSizer) -> Iterator[list[Any]]:
     """Yield the pages of a list or stream, beginning with `reply`, the first page. Raises the errors of
     `Server.raise_if_error`."""
     done, last = 0, None

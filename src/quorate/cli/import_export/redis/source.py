@@ -46,7 +46,7 @@ class Shard(NamedTuple):
     address: Address
     database: int
     server: Server
-    health: Health
+    health: HealthWatcher
     keys: int
     has_expiry_times: bool
     """True if the server has PEXPIRETIME. Before Redis 7, it reports only a key's remaining time."""
@@ -127,7 +127,7 @@ class Source:
                 "these, or import one database at a time: redis://HOST:PORT/DATABASE"
             )
         recent = int(info.get("redis_version", "0").partition(".")[0]) >= 7
-        health = Health(info)
+        health = HealthWatcher(info)
         # Empty databases count too: an earlier run may have copied keys from them.
         for database in range(DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
@@ -176,7 +176,7 @@ def _refuse_quorate(server: Server) -> None:
     raise CallerError(f"{server.name} is a Quorate node. Copy its data with `quorate export` or `quorate backup`")
 
 
-class Room(NamedTuple):
+class ReplyLimits(NamedTuple):
     """The limits on reply sizes that keep a Redis within its `maxmemory`."""
 
     page_bytes: int = PAGE_BYTES
@@ -185,13 +185,13 @@ class Room(NamedTuple):
     """Reading a larger string or member could make Redis evict keys."""
 
 
-class Health:
+class HealthWatcher:
     """Watches one Redis process for evictions and broken replication. `info` is its INFO before the import."""
 
     def __init__(self, info: Info) -> None:
         self._evicted = int(info.get("evicted_keys", 0))
 
-    def check(self, server: Server) -> Room:
+    def check(self, server: Server) -> ReplyLimits:
         """Return the current limits for requests to `server`.
 
         Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary.
@@ -204,15 +204,15 @@ class Health:
         if (evicted := int(info.get("evicted_keys", 0)) - self._evicted) > 0:
             raise CallerError(f"{server.name} has evicted {evicted} keys during the import, which stopped. {advice}")
         if not limit:
-            return Room()
+            return ReplyLimits()
         free = limit - used
         page_bytes = max(PAGE_BYTES_MIN, min(PAGE_BYTES, free // 8))
         # By default, a replica leaves evictions to its primary.
         if info.get("maxmemory_policy") == "noeviction" or _is_replica(info):
-            return Room(page_bytes)
+            return ReplyLimits(page_bytes)
         if free < FREE_BYTES_MIN:
             raise CallerError(f"{server.name} is full, so reading it would make it evict keys. {advice}")
-        return Room(page_bytes, free // 2)
+        return ReplyLimits(page_bytes, free // 2)
 
 
 def wait_for_primary(server: Server, patience_s: float) -> None:

@@ -9,7 +9,7 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any
 
-from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, Pace, Server, pages
+from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, PageSizer, Server, pages
 
 _ID_MAX = (1 << 128) - 1
 _PLACEHOLDER_FIELD = (b"", b"")
@@ -19,7 +19,7 @@ def first_page(key: bytes, count: int) -> Command:
     return _entries_after(key, 0, None, count)
 
 
-def commands(server: Server, key: bytes, page: Any, pace: Pace) -> Iterator[Command]:
+def commands(server: Server, key: bytes, page: Any, pace: PageSizer) -> Iterator[Command]:
     """Yield the commands that rebuild the stream `key`, whose first page of entries is `page`.
 
     A deleted entry can still be pending. XCLAIM needs the entry, so a placeholder is added and then deleted.
@@ -67,7 +67,7 @@ def _group(server: Server, key: bytes, group: dict[bytes, Any]) -> Iterator[Comm
 def _pending(server: Server, key: bytes, group: dict[bytes, Any]) -> Iterator[Any]:
     if group[b"pending"]:
         request = partial(_pending_after, key, group[b"name"])
-        yield from chain.from_iterable(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, Pace()))
+        yield from chain.from_iterable(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, PageSizer()))
 
 
 def _entries_after(key: bytes, _done: int, last: Any, count: int) -> Command:

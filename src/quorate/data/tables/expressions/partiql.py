@@ -103,7 +103,7 @@ class _Parser:
             statement = self._select()._replace(verb=verb)
             self._expect(")")
         else:
-            statement = self._change(verb)
+            statement = self._parse_update_or_delete(verb)
         self._accept(";")
         if self._tokens[self._position].kind != "end":
             raise self._error("the end of the statement")
@@ -122,7 +122,7 @@ class _Parser:
     def _parse_order_by(self) -> tuple[str, bool]:
         return self._name(), self._accept("ASC", "DESC") == "DESC"
 
-    def _change(self, verb: str) -> Statement:
+    def _parse_update_or_delete(self, verb: str) -> Statement:
         """Parse the rest of an `UPDATE` or a `DELETE`."""
         if verb == "DELETE":
             self._expect("FROM")
@@ -191,7 +191,7 @@ class _Parser:
         elif operator == "IS":
             call = self._call("attribute_type", left, Constant({"S": _TYPES[kind]}))
         elif operator == "IN":
-            call = self._call(operator, left, *self._choices())
+            call = self._call(operator, left, *self._parse_in_list())
         elif operator == "BETWEEN":
             low = self._operand()
             self._expect("AND")
@@ -200,7 +200,7 @@ class _Parser:
             call = self._call("<>" if operator == "!=" else operator, left, self._operand())
         return self._call("NOT", call) if is_negated else call
 
-    def _choices(self) -> list[Node]:
+    def _parse_in_list(self) -> list[Node]:
         """Parse the operands after `IN`."""
         closing = "]" if self._expect("[", "(") == "[" else ")"
         choices = self._parse_list_of(self._operand)

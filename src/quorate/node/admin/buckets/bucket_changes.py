@@ -120,7 +120,7 @@ class BucketChanges(Component):
             check_bucket_name(bucket)
         # Refuse an invalid change first, even if no majority is reachable.
         before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
-        if stuck := await no_majority(self._node) or await self._withheld(before, table):
+        if stuck := await no_majority(self._node) or await self._incomplete_data_failure(before, table):
             return stuck
         while True:
             version = self._view.version
@@ -138,9 +138,9 @@ class BucketChanges(Component):
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
             if not await self._newer(self._view.version, ends_ms):
                 break
-        return await self._result(bucket, changes, table.properties(bucket), found is not None, ends_ms)
+        return await self._wait_and_reply(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
-    async def _withheld(self, before: BucketTable, after: BucketTable) -> Failure | None:
+    async def _incomplete_data_failure(self, before: BucketTable, after: BucketTable) -> Failure | None:
         """Return a failure if the change would copy incomplete data to new replicas. After members have lost their
         disks, a bucket may hold only some of a transaction's writes (`interface.partial_transactions`)."""
         lost = await self._traces.lost_disks() if moves_any(before, after, UNUSED, None, 0) else None
@@ -160,10 +160,10 @@ class BucketChanges(Component):
             return await self._decisions.decided(changed)
         is_empty, in_time = found is not None and found.empty, self._ports.clock.monotonic_ms() < ends_ms
         if is_empty and in_time and self._decisions.refusal(partial(_without_plan, bucket, changes)) is None:
-            return await self._switch(bucket, changes, refusal)
+            return await self._switch_without_plan(bucket, changes, refusal)
         return refusal
 
-    async def _switch(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
+    async def _switch_without_plan(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
         """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
         Returns `refusal` if the bucket cannot be confirmed as empty between the two steps."""
         failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
@@ -178,7 +178,7 @@ class BucketChanges(Component):
             await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
         return failure
 
-    async def _result(
+    async def _wait_and_reply(
         self, bucket: bytes, changes: Mapping[str, str], wanted: BucketProperties, converts: bool, ends_ms: float
     ) -> Admin | Failure:
         """Wait until the other members know of a decided change, and build the reply."""

@@ -105,13 +105,13 @@ class Verdict(IntEnum):
 
     CONSISTENT = 0
     """The peer's memory of this store matches the store's own history."""
-    VISITED = 1
+    COPY_EXISTS = 1
     """The peer has been connected to a copy of this store, and this store is the original."""
     SET_BACK = 2
     """This store was restored from an older copy."""
     RESUMED = 3
     """This machine was restored together with its memory, and has forgotten part of its current incarnation."""
-    ALIEN = 4
+    OTHER_CLUSTER = 4
     """The peer belongs to a copy of this cluster."""
 
 
@@ -148,14 +148,14 @@ def check_greeting(own: OwnHistory, peer: int, incarnation: int, greeting: Greet
     if about_us is not None and about_us.incarnation == present and about_us.frames > sent:
         return Verdict.RESUMED
     known = own.contacts.get(peer)
-    if (known is None or known.incarnation != incarnation) and _is_alien(own, peer, incarnation, greeting):
-        return Verdict.ALIEN
+    if (known is None or known.incarnation != incarnation) and _is_other_cluster(own, peer, incarnation, greeting):
+        return Verdict.OTHER_CLUSTER
     forgotten = [met for met in greeting.met if met > own.incarnations[0] and met not in own.incarnations]
     if not forgotten:
         return Verdict.SET_BACK if _peer_remembers_longer(own, greeting) else Verdict.CONSISTENT
     if forgotten[0] < present:
         return Verdict.SET_BACK
-    return Verdict.VISITED if own.connected else Verdict.RESUMED
+    return Verdict.COPY_EXISTS if own.connected else Verdict.RESUMED
 
 
 def _peer_remembers_longer(own: OwnHistory, greeting: Greeting) -> bool:
@@ -169,7 +169,7 @@ def _peer_remembers_longer(own: OwnHistory, greeting: Greeting) -> bool:
     return greeting.lasted_ms > own.former_age_ms + slack_ms
 
 
-def _is_alien(own: OwnHistory, peer: int, incarnation: int, greeting: Greeting) -> bool:
+def _is_other_cluster(own: OwnHistory, peer: int, incarnation: int, greeting: Greeting) -> bool:
     """True if the peer was in contact with one copy of some member's store while this node was in contact with another.
 
     Two stores that began on different disks do not count as copies. That happens when an empty node takes over the name

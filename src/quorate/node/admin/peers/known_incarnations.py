@@ -76,7 +76,7 @@ within this time."""
 OUTDATED_CHECKS: Final = 3
 
 
-ALIEN: Final = (
+OTHER_CLUSTER_TEXT: Final = (
     "one of the two nodes belongs to a copy of the cluster, and a copy cannot merge with its original. Stop the "
     "copies, or turn them into a separate cluster with `quorate detach`"
 )
@@ -203,9 +203,9 @@ class Incarnations(Component):
             self._ports.number, self._incarnations, watching_ms, self._contacts(), others, self._last.age_ms, self._disk
         )
         verdict = check_greeting(own, member, incarnation, greeting, self._ports.transport.exchanged(member)[0])
-        if verdict is Verdict.ALIEN:
+        if verdict is Verdict.OTHER_CLUSTER:
             self._ports.count("copies_of_the_cluster_refused")
-            return ALIEN
+            return OTHER_CLUSTER_TEXT
         if verdict is Verdict.RESUMED:
             self._start_new_incarnation(member, greeting.met)
             return RESUMED
@@ -261,7 +261,7 @@ class Incarnations(Component):
         """Let the store reuse its actor ids if more than half of the other members know of no later incarnation."""
         others = self._view.other_numbers
         if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
-            self._storage.epochs.vouch()
+            self._storage.epochs.restore_floor()
 
     def _allow_votes(self) -> float | None:
         """Let this node vote again if, in enough checks in a row, a majority knew of no later incarnation."""
@@ -321,7 +321,7 @@ class Incarnations(Component):
                 self._bootstrap.begin()
         except StorageError as error:
             self._on_failure(error)
-        return self._storage.epochs.distrust(max(*self._incarnations, *met))
+        return self._storage.epochs.raise_floor(max(*self._incarnations, *met))
 
     def _contacts(self) -> dict[int, Contact]:
         now_ms = self._ports.clock.monotonic_ms()

@@ -53,7 +53,7 @@ class Candidates(Component):
         ring = self._rings.chain.confirmed
         if not known or message.id != id_of_key(message.key):
             ring = without_secrets(ring)
-        reply = CandidacyReply(ring, self._fault(message), self._ports.options.grace_ms // 1000)
+        reply = CandidacyReply(ring, self._rejection_reason(message), self._ports.options.grace_ms // 1000)
         former = next((member for member in members if member.name == message.name), None)
         if not reply.refused and not known and former is not None and self._view.is_member:
             run(self._restore_identity(former, reply), answer)
@@ -169,7 +169,7 @@ class Candidates(Component):
         own = [member for member in ring.members if member.number == self._ports.number]
         return own[0].peer_address if own else "HOST:PEERPORT"
 
-    def _fault(self, message: Candidacy) -> str:
+    def _rejection_reason(self, message: Candidacy) -> str:
         """Return the reason why this candidate can never join, or "" if it can."""
         if any(gone.id == message.id for gone in self._view.ring.departed):
             return (

@@ -42,7 +42,7 @@ from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 
 log = logging.getLogger(__name__)
 
-_COMPLETED: Final = {
+_STAGE_END_TEXTS: Final = {
     Stage.CONNECT: "all members are connected, and copying begins",
     Stage.READ_OLD: "the data is copied, and reads move to the new replicas",
     Stage.READ_NEW: "the change is complete",
@@ -264,7 +264,7 @@ class PlanDriver(Component):
             return advance_stage(_require_same_stage(present, plan, stage), away, self._ports.clock.wall_ms())
 
         if await self._decisions.decided(advance) is None:
-            log.info("plan %s: %s", plan, _COMPLETED[stage])
+            log.info("plan %s: %s", plan, _STAGE_END_TEXTS[stage])
 
 
 def _require_same_stage(present: ClusterMetadata, plan: str, stage: Stage) -> ClusterMetadata:

@@ -21,16 +21,16 @@ PROBE_TIMEOUT_MS: Final = 700
 """A member that takes longer to answer a probe counts as unreachable."""
 TIMEOUT_MS: Final = 1_200
 
-Present = dict[int, list[int]]
+ProbeResults = dict[int, list[int]]
 """Maps each probed member that is running to the members whose probes it answered."""
 
 
-async def find_reachable(node: NodeContext, members: list[int]) -> tuple[Present, int]:
+async def find_reachable(node: NodeContext, members: list[int]) -> tuple[ProbeResults, int]:
     """Have all nodes probe `members`. Returns those that answered, and the number of nodes that took part."""
     others = [number for number in node.view.other_numbers if number not in members]
     question = partial(ReachableAsk, remaining_ms=TIMEOUT_MS, members=members)
     replies = await answers_with_own(node.peers, others, question, TIMEOUT_MS, partial(probe_members, node.peers))
-    present: Present = {}
+    present: ProbeResults = {}
     for listener, reply in replies.items():
         for member in reply.answering:
             present.setdefault(member, []).append(listener)

@@ -37,7 +37,7 @@ from quorate.metadata.plans.plan import (
     plan_weight,
 )
 from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
-from quorate.metadata.plans.risks import balance_warnings, refused_for_good
+from quorate.metadata.plans.risks import balance_warnings, permanently_refused
 from quorate.metadata.plans.succession import abort_plan, forced, plan_with_copies, started
 from quorate.metadata.workers import nodes_named
 from quorate.net.waits import run
@@ -343,7 +343,7 @@ def _forced_with_cost(
     at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
     warnings += [*loss_warnings(at_risk), *remedy_warnings(remedy)]
     warnings += displacement_warnings(after.buckets, after.ring.transition.before, after.ring.transition.after)
-    for risk in refused_for_good(after):
+    for risk in permanently_refused(after):
         bucket = "buckets with the defaults" if risk.bucket is None else risk.bucket
         warnings.append(f"reads and writes are refused in {bucket}: {risk.text}. {risk.remedy}")
     return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}

@@ -192,7 +192,7 @@ class Inspection(Component):
             "seen_by": self._peers.names([self._ports.number])[0],
             "members": members,
             "warnings": msgspec.to_builtins(self._warnings(members)),
-            "awaited": self._awaited(members),
+            "awaited": self._possibly_lost_members(members),
             "secret_rotating": len(self._view.metadata.secrets) > 1,
             **({"regions": regions} if regions else {}),
         }
@@ -213,7 +213,7 @@ class Inspection(Component):
         remedy = "Wait until they are filled; `quorate status` shows the progress."
         return [*self._risks, Risk(None, text, remedy)]
 
-    def _awaited(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
+    def _possibly_lost_members(self, members: list[dict[str, Any]]) -> dict[str, Any] | None:
         """The members that may be lost for good, and the command that removes them, or None. A member is listed if it
         has long been unreachable, or blocks tombstone removal or a bootstrap."""
         reports = [member["report"] for member in members]

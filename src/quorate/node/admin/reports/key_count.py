@@ -80,19 +80,21 @@ class KeyCount(Component):
         asks = [msgspec.structs.replace(ask, rank=rank) for rank in range(majority)]
         if not all(self._counter(bucket, place, asks[-1]) for bucket in buckets for place in bucket.placements):
             return None
-        first, *others = [await self._of_all(one, request) for one in asks]
+        first, *others = [await self._count_on_all(one, request) for one in asks]
         if first is None or any(other is None or other[1] != first[1] for other in others):
             return None
         return first[0]
 
-    async def _of_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
+    async def _count_on_all(self, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
         """Return (number of keys, fingerprint), summed over all members. The fingerprint is a sum of key hashes, used
         to check that replicas agree. None if any member cannot count."""
-        found = await together(Wait(partial(run, self._of_member(member, ask, request))) for member in ask.members)
+        found = await together(
+            Wait(partial(run, self._count_on_member(member, ask, request))) for member in ask.members
+        )
         sums = [one for one in found if one is not None]
         return None if None in found else (sum(one[0] for one in sums), sum(one[1] for one in sums))
 
-    async def _of_member(self, member: int, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
+    async def _count_on_member(self, member: int, ask: CountAsk, request: CountRequest) -> tuple[int, int] | None:
         total = fingerprint = 0
         while request.is_wanted():
             if member == self._ports.number:
@@ -164,14 +166,14 @@ class KeyCount(Component):
     def _count_chunk(self, cursor: Cursor, tally: _Tally) -> bytes:
         name, now_ms = bucket_of_storage_key(cursor.position), self._ports.clock.wall_ms()
         bucket = self._view.bucket(name)
-        live = [key for key, stored in cursor.read(CHUNK_RECORDS) if _lives(unpack(key, stored)[2], bucket, now_ms)]
+        live = [key for key, stored in cursor.read(CHUNK_RECORDS) if _is_live(unpack(key, stored)[2], bucket, now_ms)]
         tally.counts[name] += len(live)
         tally.fingerprint += sum(map(xxh32_intdigest, live)) if bucket.serialised else 0
         tally.cursor = None if cursor.is_done else cursor
         return cursor.position
 
 
-def _lives(body: bytes, bucket: BucketView, now_ms: int) -> bool:
+def _is_live(body: bytes, bucket: BucketView, now_ms: int) -> bool:
     if is_permanent(body):
         return True
     record = decode_record(body)

@@ -37,7 +37,7 @@ class Readiness(Component):
         make it unready.
         """
         self.is_stopping = False
-        self._awaited = dict.fromkeys(node.view.other_numbers, True)
+        self._awaited_members = dict.fromkeys(node.view.other_numbers, True)
         """Members that have not connected since this node has started, or was cut off."""
         self._began_ms = node.ports.clock.monotonic_ms()
 
@@ -45,9 +45,9 @@ class Readiness(Component):
         """Record that `member` has connected, and has reported whether it has hints for this node."""
         if not any(self._peers.connected(other) for other in self._view.other_numbers if other != member):
             # This node was alone. Its other links will probably return in a moment too.
-            self._awaited = dict.fromkeys(self._view.other_numbers, True)
+            self._awaited_members = dict.fromkeys(self._view.other_numbers, True)
             self._began_ms = self._ports.clock.monotonic_ms()
-        self._awaited.pop(member, None)
+        self._awaited_members.pop(member, None)
 
     def check_until_ready(self) -> float | None:
         """The step of a background task that lets the node catch up and become ready, even if no readiness probe
@@ -70,10 +70,10 @@ class Readiness(Component):
         if self._is_cut_off():
             return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
         waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
-        if self._awaited and waited_ms < self._wait_ms():
-            awaited = self._names(self._awaited)
+        if self._awaited_members and waited_ms < self._wait_ms():
+            awaited = self._names(self._awaited_members)
             return f"this node has just connected, and is waiting briefly for {awaited}, which may have writes for it"
-        missed = self._missed_writes() if self._may_step_aside() else ""
+        missed = self._missed_writes() if self._may_become_unready() else ""
         if not missed and self._awaits_votes(waited_ms):
             return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
         self._was_ready = self._was_ready or not missed
@@ -83,7 +83,9 @@ class Readiness(Component):
         """Return how long to wait for members. After a restart, an outdated DNS entry can hide a running member, and
         a rolling restart must not continue in the meantime.
         """
-        addresses = [member.peer_address for member in self._view.ring.members if member.number in self._awaited]
+        addresses = [
+            member.peer_address for member in self._view.ring.members if member.number in self._awaited_members
+        ]
         return LONG_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
 
     def _awaits_votes(self, waited_ms: float) -> bool:
@@ -122,7 +124,7 @@ class Readiness(Component):
                 cut_off = True
         return cut_off
 
-    def _may_step_aside(self) -> bool:
+    def _may_become_unready(self) -> bool:
         """True if enough other nodes can take over this node's clients: at least half are connected and, according to
         gossip, lack no writes."""
         whole = 0

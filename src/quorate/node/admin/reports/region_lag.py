@@ -57,7 +57,7 @@ def regions_document(members: list[Member], reports: dict[str, Document], defaul
             "up": sum(reports[member.name]["state"] == "up" for member in found),
             **({"nodes_needed": defaults.n} if large and region in wanted and region not in large else {}),
             "behind": {
-                other: _together([reports[member.name].get("regions", {}).get(region) for member in senders])
+                other: _combine_reports([reports[member.name].get("regions", {}).get(region) for member in senders])
                 for other, senders in regions.items()
                 if other != region
             },
@@ -66,7 +66,7 @@ def regions_document(members: list[Member], reports: dict[str, Document], defaul
     ]
 
 
-def _together(found: list[Document | None]) -> Document:
+def _combine_reports(found: list[Document | None]) -> Document:
     """Combine what the nodes of one region report about another region."""
     told = [each for each in found if each is not None]
     delays = [each["delay_ms"] for each in told if each["delay_ms"] is not None]

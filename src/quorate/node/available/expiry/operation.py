@@ -112,7 +112,7 @@ class ExpiryOperation:
         written: PutResult | Failure = await Wait(partial(self._write, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
-        return found if await lease.ended(self._left_ms()) else OVERTAKEN
+        return found if await lease.wait_end(self._left_ms()) else OVERTAKEN
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
         placement, r = bucket.placement_of(key), bucket.properties.r_before_write

@@ -106,7 +106,7 @@ class FirstRegionSession:
             lease.release()
             return False
         lease.is_in_doubt = self.is_in_doubt
-        return await lease.ended(self._left_ms())
+        return await lease.wait_end(self._left_ms())
 
     async def _write_back(self) -> bool:
         """Have the first region store what a majority of this region holds, retrying if the ring changes."""

@@ -95,7 +95,7 @@ class InDoubtTake:
             token = ports.rng.below(2**53)
             try:
                 lock = await self._write((Change(LOCK_SOURCE, b"", token),))
-                result = await self._share(attempt) if isinstance(lock, PutResult) else None
+                result = await self._complete_removal(attempt) if isinstance(lock, PutResult) else None
             except (_Undecidable, RecordsLost):
                 await self._release(token)
                 return None
@@ -104,7 +104,7 @@ class InDoubtTake:
             await pause(ports, min(_PAUSE_MS * attempt, _PAUSE_MAX_MS))
         return None
 
-    async def _share(self, attempt: int) -> PutResult | Failure | None:
+    async def _complete_removal(self, attempt: int) -> PutResult | Failure | None:
         """Complete the removal, and return the data that no other client has received. None: try again."""
         if self._is_abandoned() or (self._removal and not await self._remove()):
             return None

@@ -155,7 +155,7 @@ class _Lock:
 
     async def end(self, timeout_ms: int) -> bool:
         """End the leases after the move. Returns True if they were held throughout."""
-        lasted = await self.lease.ended(timeout_ms)
+        lasted = await self.lease.wait_end(timeout_ms)
         return (self._session is None or await self._session.end(timeout_ms)) and lasted
 
     def release(self) -> None:

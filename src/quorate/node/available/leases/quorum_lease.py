@@ -212,7 +212,7 @@ class QuorumLease:
         """The callback of the caller that waits for the lease to be acquired or ended."""
         self._is_ending = False
         self._is_invalid = False
-        self._insists = False
+        self._requires_lease = False
         """True once the lease for a write with w>1 has timed out. From then on, even suspected replicas are asked,
         until the deadline."""
         self._ends_ms = self._asked_ms = 0.0
@@ -252,7 +252,7 @@ class QuorumLease:
         self._sides = self._replicas(placement)
         members = self._reachable(placement)
         is_cut_off = not are_majorities(self._sides, members) or (
-            self._silent_rounds >= SILENT_ROUNDS_MAX and not self._insists
+            self._silent_rounds >= SILENT_ROUNDS_MAX and not self._requires_lease
         )
         if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
             self.refusal = None
@@ -293,7 +293,7 @@ class QuorumLease:
         if are_majorities(self._sides, usable):
             return usable
         nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
-        if nodes >= bucket.w and not (bucket.strict or self._insists):
+        if nodes >= bucket.w and not (bucket.strict or self._requires_lease):
             return usable
         return [member for member in members if peers.connected(member)]
 
@@ -358,7 +358,7 @@ class QuorumLease:
             node.peers.requests.close(self._id)
             return
         if not self._is_contended():
-            self._least_ms, self._insists = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
+            self._least_ms, self._requires_lease = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
         self._fail_round()
 
     def _fail_round(self) -> None:
@@ -464,7 +464,7 @@ class QuorumLease:
             self._record_reply(own, self._grantor.end(own, message))
         self._check_majority()
 
-    def ended(self, timeout_ms: int) -> Wait[bool]:
+    def wait_end(self, timeout_ms: int) -> Wait[bool]:
         """The form of `end` that a coroutine can await."""
         return Wait(partial(self.end, timeout_ms))
 

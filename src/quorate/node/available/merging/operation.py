@@ -140,7 +140,7 @@ class ElementOperation(PendingWrite):
                 precompute(node, self._pages, incremental, rules, self._requests[0], then)
                 return False
             record, marker = (
-                self._completed(found, rules) if self._peer_records else self._changed(found, rules, completes)
+                self._run_second_round(found, rules) if self._peer_records else self._changed(found, rules, completes)
             )
         except Overloaded as error:
             self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
@@ -447,7 +447,7 @@ class ElementOperation(PendingWrite):
         """Store any completion records, and release the lease. If it was lost, outcomes that need it are unknown."""
         if self._handover is not None:
             await self._handover.end(self._requests, self._left_ms())
-        if self._lease is not None and not await self._lease.ended(self._left_ms()):
+        if self._lease is not None and not await self._lease.wait_end(self._left_ms()):
             for one in self._requests:
                 if needs_lease(one.request.changes):
                     one.outcome = OVERTAKEN

@@ -196,7 +196,7 @@ class PendingWrite:
         self._push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
         return record
 
-    def _completed(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
+    def _run_second_round(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
         """Run the second round. Returns the new record (None if the replies are unknown) and its marker."""
         first = self._first
         if first is None:

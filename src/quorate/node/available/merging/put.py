@@ -101,7 +101,7 @@ class ElementPut(ExtendedPut):
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
         if self._early_result is not None and member == self._early_result[0].member:
-            status = self._on_forwarder(self._early_result[0], status)
+            status = self._on_forwarder_status(self._early_result[0], status)
         if self.is_raced is not None and status in (_CONFLICT, _UNCERTAIN):
             status = _CONFLICT if isinstance(message, Conflict) and self.is_raced(message) else _OK
         if status != _WANTS_WHOLE or not self.body:
@@ -109,7 +109,7 @@ class ElementPut(ExtendedPut):
         elif not self.node.ports.transport.send(member, self._write_message(max(1, self._left_ms()))):
             self._on_lost(member)
 
-    def _on_forwarder(self, forwarder: Forwarder, status: int) -> int:
+    def _on_forwarder_status(self, forwarder: Forwarder, status: int) -> int:
         """Note whether the forwarding node has used its early result. Returns the status that its reply counts as."""
         if status == _ANSWERED:
             forwarder.has_result = True
@@ -119,7 +119,7 @@ class ElementPut(ExtendedPut):
             self._may_be_answered = False
         return status
 
-    def _defers(self, member: int, message: Conflict) -> bool:
+    def _defer_for_pages(self, member: int, message: Conflict) -> bool:
         return self.node.storage.pages.defers(member, message, 0.0, self.key, message.held)
 
     def _may_repeat(self) -> bool:

@@ -122,7 +122,10 @@ class PagedPuts:
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
         pages, fanout = self._pages(key), layout.fanout_of(paged[0])
         if reset is not None:
-            here, sent = self._after(pages, here, reset), puts.with_members(sent, reset_trees.trees_in(sent.elements))
+            here, sent = (
+                self._record_after_reset(pages, here, reset),
+                puts.with_members(sent, reset_trees.trees_in(sent.elements)),
+            )
         record, sent = _with_pages(pages, here, fanout), _with_pages(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
         replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
@@ -142,7 +145,7 @@ class PagedPuts:
             pages, record, found[1], replaced, None, lambda one: versions.redo(key, (one, found[1], found[2]), redo)
         )
 
-    def _after(self, pages: PageSet, record: Record, reset: Record) -> Record:
+    def _record_after_reset(self, pages: PageSet, record: Record, reset: Record) -> Record:
         """`record` without the members that a merge with `reset` would remove, and with the `reset_trees` of both."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_with_pages(pages, merged, layout.fanout_of(reset)))

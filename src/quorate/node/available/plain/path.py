@@ -80,7 +80,7 @@ class PlainPath(Path):
             return False
         question = repeat_reads.question_before(node, put.placement, put.key, request, put.first_round)
         if question:
-            run(repeat_reads.unless_ended(node, question, put.timeout_ms), partial(self._continue_put, put))
+            run(repeat_reads.check_not_replaced(node, question, put.timeout_ms), partial(self._continue_put, put))
         return bool(question)
 
     def _continue_put(self, put: PlainPut, left_ms: int | Failure) -> None:

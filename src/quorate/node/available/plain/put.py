@@ -101,10 +101,10 @@ class ExtendedPut(PutOperation):
         self._regions_awaited -= 1
         self._regions_missed += not stored
         if self.waits:
-            self._act_on(WAIT)
+            self._apply_verdict(WAIT)
 
     def _on_status(self, member: int, status: int, message: PeerReply) -> None:
-        if status != _OK and isinstance(message, Conflict) and message.held and self._defers(member, message):
+        if status != _OK and isinstance(message, Conflict) and message.held and self._defer_for_pages(member, message):
             return
         if self.witnesses is not None and status in (_OK, _CONFLICT, _UNCERTAIN):
             self.witnesses.on_stored(member, status != _UNCERTAIN)
@@ -116,7 +116,7 @@ class ExtendedPut(PutOperation):
             status = _OK
         super()._on_status(member, status, message)
 
-    def _defers(self, member: int, message: Conflict) -> bool:
+    def _defer_for_pages(self, member: int, message: Conflict) -> bool:
         """True if the conflict's record has pages that must be fetched first. `message` is then delivered again."""
         return False
 
@@ -124,7 +124,7 @@ class ExtendedPut(PutOperation):
         if member == self.element_coordinator:
             self.element_coordinator = 0
         if self.waits:
-            self._act_on(WAIT)
+            self._apply_verdict(WAIT)
 
     def _on_slow(self, slow: list[int], left_ms: float) -> None:
         super()._on_slow(slow, left_ms)

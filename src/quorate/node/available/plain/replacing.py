@@ -57,7 +57,7 @@ class ReplacingPut(ExtendedPut):
     def _may_repeat(self) -> bool:
         return True
 
-    def _defers(self, member: int, message: Conflict) -> bool:
+    def _defer_for_pages(self, member: int, message: Conflict) -> bool:
         """Start fetching the large collection that a replica has reported. Returns False, so that its reply counts
         immediately: otherwise the put could time out on this replica and use a fallback."""
         copy = record_of_peer(message.held)

@@ -4,7 +4,7 @@
 for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).
 
 A replica's record then shows whether a newer write has replaced the put's first attempt. But a fallback holds only
-hints, and a `values.plain.second_round` involves other nodes' versions. There `unless_ended` asks all members
+hints, and a `values.plain.second_round` involves other nodes' versions. There `check_not_replaced` asks all members
 (`replica.retries.deduplication`).
 """
 
@@ -144,7 +144,7 @@ def question_before(
     return None
 
 
-async def unless_ended(node: NodeContext, question: Question, timeout_ms: int) -> int | Failure:
+async def check_not_replaced(node: NodeContext, question: Question, timeout_ms: int) -> int | Failure:
     """Ask the members whether the put's first attempt was replaced. Returns the time left if it was not."""
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms

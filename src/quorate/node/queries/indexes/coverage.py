@@ -49,7 +49,9 @@ def coverage_failure(
             if any(member in answers and answers[member].building for member in missing):
                 return Failure("unavailable", building)
             spare = 0 if needs_all else max(0, len(replicas) - bucket.r)
-            found = node.peers.shortage(f"too few replicas of partition {partition} answer", missing, answers, spare)
+            found = node.peers.too_few_replicas(
+                f"too few replicas of partition {partition} answer", missing, answers, spare
+            )
             if not found.retry_after_ms:
                 return found
     return found

@@ -243,7 +243,7 @@ class Listing:
         # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
-            return self._node.peers.shortage(
+            return self._node.peers.too_few_replicas(
                 "the keys could not be listed in time", [*self._silent_replicas], self._lagging_replicas, 0
             )
         return await Wait[Answers](partial(self._send, positions, remaining_ms))
@@ -264,7 +264,7 @@ class Listing:
             if len(chosen) < bucket.r and missing:
                 lagging = self._lagging_replicas if readable else [*self._lagging_replicas, node.ports.number]
                 spare = max(0, len(placement.read_replicas) - bucket.r)
-                return node.peers.shortage(f"partition {partition} cannot be listed", missing, lagging, spare)
+                return node.peers.too_few_replicas(f"partition {partition} cannot be listed", missing, lagging, spare)
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
         return list(asked)
 

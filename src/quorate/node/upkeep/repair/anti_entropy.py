@@ -48,7 +48,7 @@ class NodeAntiEntropy(AntiEntropy):
         """Call this with each new ring. It forgets peers that have left, and starts an exchange immediately if this
         node needs data."""
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
-        if self._urgent():
+        if self._is_bootstrap_waiting():
             self._last_with = {}
             self._begin_now()
 
@@ -77,8 +77,8 @@ class NodeAntiEntropy(AntiEntropy):
     def _is_incomplete(self, n: int, partition: int) -> bool:
         return super()._is_incomplete(n, partition) or self._plan.is_new_in(partition, n)
 
-    def _urgent(self) -> bool:
-        return super()._urgent() or self._plan.urgent
+    def _is_bootstrap_waiting(self) -> bool:
+        return super()._is_bootstrap_waiting() or self._plan.urgent
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
         peer, wanted = next(self._sources(peers), (peers[0], None))

@@ -39,7 +39,7 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.net.fair_share import FairShare
 from quorate.net.messages import PeerMessage, Status
-from quorate.net.waits import Wait, admission, pause, run, survive
+from quorate.net.waits import Wait, admission, pause, run, wait_ignoring_errors
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.rules import after_collection, collectable
@@ -73,7 +73,7 @@ class _InFlight:
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
         self.count += 1
-        survive(self._ports, coroutine).start(self._ended)
+        wait_ignoring_errors(self._ports, coroutine).start(self._ended)
 
     def _ended(self, _: None) -> None:
         self.count -= 1

@@ -106,7 +106,7 @@ class Strays(Component):
         """Hand over strays. Rounds repeat until none is left, or another ring change begins."""
         if self._view.ring.transition is not None:
             return None
-        left = self.kept_no_more()
+        left = self.stray_partitions()
         if left and not self._strays_left:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
         self._strays_left = len(left)
@@ -129,7 +129,7 @@ class Strays(Component):
                 self._stray_task.record_error(error, f"partition {partition}")
         # Pause in proportion to the records read. Otherwise, if a replica keeps refusing them, rereading large
         # partitions would use a whole core.
-        rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.kept_no_more() else 0
+        rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.stray_partitions() else 0
         return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
     async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[Tree]]:
@@ -202,7 +202,7 @@ class Strays(Component):
         """
         return count == len(replicas) or (not self._view.is_member and count > len(replicas) // 2)
 
-    def kept_no_more(self) -> list[int]:
+    def stray_partitions(self) -> list[int]:
         """The partitions that still hold strays to hand over."""
         partitions = range(self._view.ring.partitions)
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]

@@ -104,7 +104,7 @@ class Sweep(Component):
             start = keys[-1] + b"\0"
             async for chunk in self._streamer.read_keys(keys):
                 self._records += chunk.count
-                due = self.review(chunk)
+                due = self.due_records(chunk)
                 for key in [*chunk.absent, *[copy.key for copy in chunk.copies if copy.key not in due]]:
                     self._due.remove(key)
                 self._due.commit()
@@ -112,7 +112,7 @@ class Sweep(Component):
             # Charge the rate limiter only one operation, or the sweep could fall behind the clients' deletes.
             await self._streamer.throttle(1)
 
-    def review(self, chunk: Chunk) -> dict[bytes, Record]:
+    def due_records(self, chunk: Chunk) -> dict[bytes, Record]:
         """Return the records that are due now, and set the timers of the others. The copies may be outdated."""
         step_ms, now_ms = int(self.interval_ms()), self._ports.clock.wall_ms()
         horizon_ms = self._collector.horizon_ms()

@@ -81,7 +81,7 @@ def test_a_process_that_has_sent_less_than_its_peer_received_was_restored_with_i
 
 def test_a_later_incarnation_is_treated_as_a_clone_unless_no_peer_knows_this_store() -> None:
     visited = Greeting(0, {}, [300, 400])
-    assert verdict(visited) is Verdict.VISITED
+    assert verdict(visited) is Verdict.COPY_EXISTS
     assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
 
 
@@ -95,11 +95,11 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
     ("contacts", "expected"),
     [
         ({3: Contact(30, since_ms=HOUR)}, Verdict.CONSISTENT),
-        ({3: Contact(31, since_ms=HOUR)}, Verdict.ALIEN),
+        ({3: Contact(31, since_ms=HOUR)}, Verdict.OTHER_CLUSTER),
         ({3: Contact(31, since_ms=COEXISTENCE_MS)}, Verdict.CONSISTENT),
         ({3: Contact(31, since_ms=2 * HOUR, last_ms=HOUR)}, Verdict.CONSISTENT),
         ({3: Contact(31)}, Verdict.CONSISTENT),
-        ({2: Contact(299, since_ms=HOUR)}, Verdict.ALIEN),
+        ({2: Contact(299, since_ms=HOUR)}, Verdict.OTHER_CLUSTER),
         ({3: Contact(31, since_ms=HOUR, disk=31)}, Verdict.CONSISTENT),
         ({4: Contact(40, since_ms=HOUR)}, Verdict.CONSISTENT),
     ],
@@ -116,12 +116,12 @@ def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a
     """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
     original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
     assert verdict(Greeting(30_000, {}), original) is Verdict.CONSISTENT, "begun after the original was gone"
-    assert verdict(Greeting(HOUR, {}), original) is Verdict.ALIEN
+    assert verdict(Greeting(HOUR, {}), original) is Verdict.OTHER_CLUSTER
 
 
 def test_a_known_peer_stays_accepted_whichever_clones_have_connected_to_it() -> None:
     polluted = Greeting(HOUR, {3: Contact(31, since_ms=HOUR), 2: Contact(299, since_ms=HOUR)}, [299])
-    assert verdict(polluted, ALSO_N3) is Verdict.ALIEN
+    assert verdict(polluted, ALSO_N3) is Verdict.OTHER_CLUSTER
     acquainted = knows(contacts={**ALSO_N3.contacts, 1: Contact(10, since_ms=HOUR)})
     assert verdict(polluted, acquainted) is Verdict.SET_BACK
 

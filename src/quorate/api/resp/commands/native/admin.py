@@ -73,7 +73,7 @@ def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
     known = connection.client_release
-    connection.client_release = first_release.LATER if options else first_release.after_handshake(known)
+    connection.client_release = first_release.LATER_RELEASE if options else first_release.after_handshake(known)
     if _UNORDERED in options:
         connection.set_unordered(True)
     connection.reply(replies.bulk(connection.store.ring().cluster_id.encode()))

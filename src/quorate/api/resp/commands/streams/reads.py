@@ -28,7 +28,7 @@ from quorate.data.types.streams.stored import Id, Stream, parse_id
 from quorate.data.types.streams.undelivered import Deliveries
 from quorate.values.elements.elements import STREAM
 
-_VALUES: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
+_OPTION_ARGUMENT_COUNTS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 """How many arguments follow each option."""
 _ONLY_IN_GROUPS: Final = "The {} option is only supported by XREADGROUP. You called XREAD instead."
 _NEW_WITHOUT_GROUP: Final = (
@@ -62,9 +62,9 @@ class _Arguments(NamedTuple):
 def _split(arguments: list[bytes]) -> _Arguments:
     """Split XREAD or XREADGROUP into its options, its keys, and an id for each key."""
     options, at = {}, 1
-    while at < len(arguments) - 1 and (name := arguments[at].upper()) in _VALUES:
-        options[name] = arguments[at + 1 : at + 1 + _VALUES[name]]
-        at += 1 + _VALUES[name]
+    while at < len(arguments) - 1 and (name := arguments[at].upper()) in _OPTION_ARGUMENT_COUNTS:
+        options[name] = arguments[at + 1 : at + 1 + _OPTION_ARGUMENT_COUNTS[name]]
+        at += 1 + _OPTION_ARGUMENT_COUNTS[name]
     if at >= len(arguments) - 1 or arguments[at].upper() != b"STREAMS":
         raise CallerError(SYNTAX)
     rest = arguments[at + 1 :]

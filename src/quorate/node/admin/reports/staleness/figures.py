@@ -85,7 +85,9 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
     elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(TIMES_MS)]]
     # `counts` omits the one read in n that runs on the write's coordinator, which is always fresh. So scale each target
     # share to the remaining reads.
-    within = {name: _time_of(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()}
+    within = {
+        name: _quantile_ms(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()
+    }
     return {
         "certain": False,
         "fresh": [round((1.0 + (n - 1) * share) / n, 6) for share in elsewhere],
@@ -94,7 +96,7 @@ def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
     }
 
 
-def _time_of(lags: Sequence[int], share: float) -> float:
+def _quantile_ms(lags: Sequence[int], share: float) -> float:
     """The quantile `share` of the histogram `lags`, in milliseconds, rounded up to the end of its histogram bucket."""
     left = share * sum(lags)
     for index, count in enumerate(lags):
@@ -110,4 +112,4 @@ def _quantiles(counts: Sequence[int]) -> dict[str, float] | None:
     total = sum(counts)
     if not total:
         return None
-    return {name: _time_of([0, *counts], share) for name, share in QUANTILES.items()}
+    return {name: _quantile_ms([0, *counts], share) for name, share in QUANTILES.items()}

@@ -95,10 +95,10 @@ class Trials:
 
     def run(self, trials: int) -> None:
         for _ in range(trials):
-            self._play(self._groups[self.done % len(self._groups)])
+            self._run_trial(self._groups[self.done % len(self._groups)])
             self.done += 1
 
-    def _play(self, group: Sequence[Link]) -> None:
+    def _run_trial(self, group: Sequence[Link]) -> None:
         random = self._random
         commit_ms = self._commit(random())
         visible_ms = [link.write_away(random()) for link in group]
