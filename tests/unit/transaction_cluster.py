@@ -46,6 +46,9 @@ class Client:
     def has_reply(self) -> bool:
         return not self._connection.pending and bool(self._transport.written)
 
+    def socket_writes(self) -> int:
+        return len(self._transport.written)
+
     def reply(self) -> Any:
         """Return the reply to the last command that was sent."""
         return self.replies()[-1]

@@ -59,6 +59,7 @@ _ORDERED_KEYS_MAX: Final = 8_192
 """A command with more keys runs alone, because entering the lanes of all of them would stall the node."""
 _ORDERED_WITHOUT_KEYS: Final = frozenset(("script", "function", "kv.drop", "kv.swap", "kv.bucket", "kv.feed"))
 """These commands name no key, but change what the commands around them do."""
+_QUEUED_MAX: Final = 64
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. After a reply this slow, assume a timeout."""
 
@@ -471,7 +472,8 @@ class RespConnection(Client):
             self._send_late()
         pending = self.pending
         bodies = []
-        while pending:
+        is_held = self.runs_alone and self._awaits_only_exec()
+        while pending and not is_held:
             body = pending[0].body
             if body is None and self.blocked:
                 own, pop = next(iter(self.blocked.items()))
@@ -573,6 +575,13 @@ class RespConnection(Client):
         return self.server.now_ms - self.received_ms
 
     # Private methods.
+
+    def _awaits_only_exec(self) -> bool:
+        """True if the client has sent a short transaction in one piece. Its replies can then leave in one piece too."""
+        pending = self.pending
+        if not 2 < len(pending) <= _QUEUED_MAX or pending[0].body is not replies.OK or pending[-1].body is not None:
+            return False
+        return sum([one.body is replies.QUEUED for one in pending]) == len(pending) - 2 and self._barrier is None
 
     def _send_late(self) -> None:
         late, self._late, self._late_bytes = self._late, [], 0
@@ -966,7 +975,9 @@ class RespConnection(Client):
         watches = bool(self.blocked) and not (self._closing or self._input_ended or self.backlogged)
         if self.blocked and not watches:
             self._wake_blocked()
-        pause = self._reading_paused and not watches and not self._lets_client_finish_sending()
+        # Most clients send nothing until EXEC has replied. That spares two system calls.
+        is_quiet = self.runs_alone and not (self._read_ahead or self._parser.has_more or self._closing)
+        pause = self._reading_paused and not (watches or is_quiet or self._lets_client_finish_sending())
         if pause != self._socket_paused and self._transport is not None:
             self._socket_paused = pause
             if pause:

@@ -196,3 +196,10 @@ def test_a_script_in_a_multi_is_cached_on_the_clients_node():
     client.call("SCRIPT", "FLUSH")  # Or node 2 restarts.
     assert client.multi([("EVAL", script, 1, "b:x"), ("INCR", "b:x")]) == [2, 3]
     assert client.call("EVALSHA", sha1(script.encode()).hexdigest(), 1, "b:x") == 4
+
+
+def test_the_replies_to_a_pipelined_transaction_leave_together():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    client.send(["MULTI"], ["INCR", "b:x"], ["INCR", "c:y"], ["EXEC"])
+    assert client.replies() == [b"OK", b"QUEUED", b"QUEUED", [1, 1]] and client.socket_writes() == 1
