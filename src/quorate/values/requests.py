@@ -94,5 +94,5 @@ class ForwardPut(PeerRequest, frozen=True, tag=6):
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + size_bytes + weigh_elements(request.changes)
 
     def check(self, checks: Checks) -> None:
-        if not are_possible(self.request.changes):
+        if self.request.changes and not are_possible(self.request.changes):
             raise PeerError("a peer forwarded invalid changes of elements")

@@ -32,7 +32,6 @@ from quorate.metadata.users import User
 from quorate.values.transactions.protocol import Group
 
 _ARGUMENTS_MAX: Final = 1_024
-_SCRIPTS: Final = (b"eval", b"fcal")
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
 """How long after its start a single command asks for an unknown outcome."""
 
@@ -61,6 +60,9 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     library: bytes = b""
     """For FCALL, the id of the code that the client's node has found."""
     may_wait: bool = False
+
+    def all_commands(self) -> Sequence[list[bytes]]:
+        return [self.command] if self.command else self.commands
 
 
 class Ran(msgspec.Struct, array_like=True, gc=False):
@@ -168,7 +170,9 @@ async def _send(
     call: Call, sequence: outbox.Sequence, keys: Sequence[Key], only_reads: bool, program: Program, group: Group = ()
 ) -> Ran:
     account, connection = call.account, call.connection
-    server, has_script = connection.server, _has_script(program)
+    server, has_script = connection.server, False
+    for arguments in program.all_commands():
+        has_script = has_script or server.commands.all[arguments[0].upper()].group == "scripting"
     program.database, program.resp3 = connection.database, call.resp3
     program.user = None if account.everything else (account.name, account.user, connection.address)
     program.may_publish = has_script and connection.is_ordered
@@ -198,12 +202,6 @@ async def _send(
     return ran
 
 
-def _has_script(program: Program) -> bool:
-    if program.command is not None:
-        return program.command[0][:4].lower() in _SCRIPTS
-    return any(arguments[0][:4].lower() in _SCRIPTS for arguments in program.commands)
-
-
 def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
     """`unannounced` are the program's keys if a client has begun to track keys since it was sent."""
     server = call.connection.server
@@ -220,7 +218,6 @@ def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
 
 def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
     """Give a program with an unknown outcome as much time as a pop, if its text suggests one."""
-    commands = [program.command] if program.command else program.commands
-    if call.on_pop is not None and any(map(call.connection.server.may_pop, commands)):
+    if call.on_pop is not None and any(map(call.connection.server.may_pop, program.all_commands())):
         call.on_pop()
     return otherwise()

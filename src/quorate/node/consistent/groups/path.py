@@ -81,10 +81,10 @@ class GroupPath(Path):
         """The voters to ask, and whether this node takes over if the first one fails."""
         groups, own = self.groups, self.ports.number
         voters = groups.voters_of(request.placement)
-        others = [voter for voter in groups.route(voters) if voter != own]
         is_full = isinstance(request, Put) and self._is_read_only_for(request)
-        may_lead = request.placement.coordinates and groups.takes_part() and not is_full
-        return (others[:1] if may_lead else others), may_lead
+        if request.placement.coordinates and groups.takes_part() and not is_full:
+            return groups.first_other(voters), True
+        return [voter for voter in groups.route(voters) if voter != own], False
 
     def _is_for_others(self, request: Request) -> bool:
         """True if this voter cannot lead, and another node has sent the request. That node then tries the next one."""

@@ -135,6 +135,11 @@ class Groups:
             usable.sort(key=lambda voter: voter == own)
         return usable if self.takes_part() else [voter for voter in usable if voter != own]
 
+    def first_other(self, voters: tuple[int, ...]) -> list[int]:
+        """The first voter of `route` that is not this node, if there is one."""
+        leader, own = self.known_leader(voters), self._node.ports.number
+        return [leader] if leader and leader != own else [voter for voter in self.route(voters) if voter != own][:1]
+
     def leads(self, placement: Placement, key: bytes, is_forwarded: bool) -> bool:
         """True if this node should run a request of `key` itself. It takes over if necessary."""
         voters = self.voters_of(placement)

@@ -19,7 +19,8 @@ from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.requests import Delivery
 
-_DISCONNECTED: Final = Failure("unavailable", "the connection to the key's leader was interrupted; try again")
+_DISCONNECTED: Final = Failure("overloaded", "the connection to the key's leader was interrupted; try again")
+"""It is not "unavailable", because a follower that has relayed the pop would then take the lead."""
 
 
 class _Pop:
