@@ -70,6 +70,7 @@ PINNED = (
         ),
         "the operator converts a bucket back only after all attempts at the first conversion have ended",
     ),
+    Pinned(1_000_008, SimOptions(seconds=12), "a conversion that never finishes may drop a tombstone beside a value"),
     Pinned(912_002, SimOptions(), "a redirected hint need not reach a region that is starting to store its bucket"),
     *(
         Pinned(

@@ -37,6 +37,16 @@ class TestNoLoss:
         final = record({A: 3}, sibling(A, 3, b"three"))
         assert check_no_loss([unseen, second, third], final, observer_of(SECOND, final), False) == []
 
+    def test_only_a_conversion_may_drop_a_tombstone_beside_a_value(self) -> None:
+        value = sibling(A, 1, b"one")
+        both, final = (
+            record({A: 1, B: 1}, value, sibling(B, 1, b"", operation=8, delete=True)),
+            record({A: 1, B: 1}, value),
+        )
+        writes = [write(b"one", acked={A: 1}), write(b"", number=1, acked={B: 1}, operation=8, delete=True)]
+        assert check_no_loss(writes, final, observer_of(both), False, converting_until_us=10**9) == []
+        assert checks(check_no_loss(writes, final, observer_of(both), False)) == [Check.LOST_WRITE]
+
     def test_a_surviving_value_passes_the_check(self) -> None:
         assert check_no_loss([write(b"one", acked={A: 1})], FIRST, observer_of(FIRST), False) == []
 

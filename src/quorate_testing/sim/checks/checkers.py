@@ -80,10 +80,12 @@ def check_no_loss(
     last_write_wins: bool,
     w_min: int = 1,
     siblings_since_us: float = math.inf,
+    converting_until_us: int = -1,
 ) -> list[Violation]:
     """Check that no acknowledged write of one key is lost. Writes with a w below `w_min` are exempt.
 
-    `last_write_wins` does not apply to writes that began after `siblings_since_us`.
+    `last_write_wins` does not apply to writes that began after `siblings_since_us`. A change of `conflicts` was last
+    in progress at `converting_until_us`.
     """
     violations = []
     standing = {sibling.dot for sibling in final.siblings}
@@ -99,7 +101,8 @@ def check_no_loss(
         # A change of `conflicts` drops a tombstone beside a live sibling, even if the change is then aborted
         # (`values.conversion_rules.converted_record`). The resurrection check verifies that the deleted values stay
         # deleted.
-        accounted |= last_write_wins and not beatable and write.delete and write.context is not None
+        converted = last_write_wins or write.invoked_us <= converting_until_us
+        accounted |= converted and not beatable and write.delete and write.context is not None
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
             if not dots:

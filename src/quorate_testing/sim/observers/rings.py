@@ -21,6 +21,7 @@ from quorate.metadata.contents import ClusterMetadata, of_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.joint import JointPlacement, JointPlacements
 from quorate.metadata.placement.regions import regions_of
+from quorate.metadata.plans.succession import converted_bucket
 from quorate_testing.sim.base.history import Violation
 
 RECENT_US = 30_000_000
@@ -188,14 +189,17 @@ class Rings:
 
     def last_write_wins_until_us(self, bucket: bytes) -> int:
         """Return when a member last used a ring in which `bucket` keeps no siblings. -1 if none ever did."""
-        members = {member.number: True for member in self.ring.members}
-        gone_by = [(self._now_us(), number, self._ids[position]) for number, position in self._ring_in_use.items()]
-        found = [-1]
-        keeps_one: dict[tuple[int, int], bool] = {}
-        for time_us, number, value in self._left_rings + gone_by:
-            if value.position not in keeps_one:
-                table = of_value(value).read_table()
-                keeps_one[value.position] = table.properties(bucket).conflicts == "lww"
-            if keeps_one[value.position] and number in members:
-                found.append(time_us)
-        return max(found)
+        return self._last_use_us(lambda metadata: metadata.read_table().properties(bucket).conflicts == "lww")
+
+    def converting_until_us(self, bucket: bytes) -> int:
+        """Return when a member last used a ring whose plan changes the `conflicts` of `bucket`. -1 if none ever did."""
+        return self._last_use_us(lambda metadata: converted_bucket(metadata) in (bucket, DEFAULTS))
+
+    def _last_use_us(self, matches: Callable[[ClusterMetadata], bool]) -> int:
+        """Return when a current member last used a ring that `matches`. -1 if none ever did."""
+        members = {member.number for member in self.ring.members}
+        in_use = [(self._now_us(), number, self._ids[position]) for number, position in self._ring_in_use.items()]
+        uses = [(time_us, value) for time_us, number, value in self._left_rings + in_use if number in members]
+        rings = {value.position: value for _, value in uses}
+        matching = {position for position, value in rings.items() if matches(of_value(value))}
+        return max([time_us for time_us, value in uses if value.position in matching], default=-1)

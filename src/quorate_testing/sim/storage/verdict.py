@@ -57,6 +57,8 @@ class RunChecker:
         """Number of cases that each check inspected."""
         self._last_write_wins_until_us: dict[bytes, int] = {}
         """For each bucket, the last time at which any member used last-write-wins for it."""
+        self._converting_until_us: dict[bytes, int] = {}
+        """For each bucket, the last time at which any member was changing its `conflicts`."""
 
     # While replicas converge.
 
@@ -130,7 +132,9 @@ class RunChecker:
         """Check the whole history against the current contents of the disks."""
         writes = checkers.by_key(self._workload.history.writes)
         rings = self._cluster.rings
-        self._last_write_wins_until_us = {bucket: rings.last_write_wins_until_us(bucket) for bucket, _ in self.names()}
+        buckets = dict.fromkeys(bucket for bucket, _ in self.names())
+        self._last_write_wins_until_us = {bucket: rings.last_write_wins_until_us(bucket) for bucket in buckets}
+        self._converting_until_us = {bucket: rings.converting_until_us(bucket) for bucket in buckets}
         finals = {
             self._cluster.locate(bucket, key): self._check_key(bucket, key, writes) for bucket, key in self.names()
         }
@@ -171,7 +175,8 @@ class RunChecker:
         self.violations += check_lifetimes(self._workload.history, stored_key, whole)
         w_min = self._workload.quorum_for(bucket, cluster.defaults.w if self._changes.removals else 1)
         until_us = self._last_write_wins_until_us[bucket]
-        self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us)
+        converting_us = self._converting_until_us[bucket]
+        self.violations += checkers.check_no_loss(mine, whole, observer, until_us >= 0, w_min, until_us, converting_us)
         self.violations += checkers.check_no_resurrection(mine, final, observer)
         self.violations += checkers.check_no_value_rewritten(mine, observer)
         self.violations += checkers.check_no_retry_in_final_record(mine, final)
