@@ -13,7 +13,6 @@ from typing import Final
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure, FailureKind
 from quorate.base.keyspace import storage_key
-from quorate.base.ports import Clock
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
@@ -405,8 +404,9 @@ class Executor:
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 
     def _begin(
-        self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, clock: Clock | None = None
+        self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, keys: GroupKeys | None = None
     ) -> KeyWrite:
+        """In a program, the key uses the clock of its `keys`."""
         node, storage = self._node, self._node.storage
         base = KeyWrite.base_of(storage.pages, key, held)
         events = OwnEvents(storage.new_versions, self._own_actor(base))
@@ -415,7 +415,7 @@ class Executor:
         elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
             pages = storage.pages.of(key, self._may_wait)
         ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
-        value = RegisterValue(events.next, clock or node.ports.clock, key, base, ttl_ms, pages, fanout)
+        value = RegisterValue(events.next, keys or node.ports.clock, key, base, ttl_ms, pages, fanout)
         return KeyWrite(key, held, base, value, events)
 
     def _own_actor(self, record: Record | None) -> Actor:
