@@ -74,6 +74,9 @@ class ManualTime:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self._soon.append(callback)
 
+    def call_last(self, callback: Callable[[], None]) -> None:
+        self.call_soon(callback)
+
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> _Timer:
         timer = _Timer(callback)
         self._made += 1

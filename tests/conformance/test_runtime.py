@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 import uvloop
@@ -205,14 +206,33 @@ def test_an_earlier_timer_overtakes_a_later_one(turns: LoopRunner) -> None:
     assert turns.scheduler.pending() == 1
 
 
+def test_output_is_flushed_in_the_iteration_that_has_made_it(turns: LoopRunner) -> None:
+    scheduler = turns.scheduler
+
+    def work() -> None:
+        turns.loop.call_soon(turns.note("next iteration"))
+        scheduler.call_last(flush)
+
+    def flush() -> None:
+        turns.notes.append("flush")
+        scheduler.call_last(turns.note("flush of a flush"))
+
+    scheduler.call_last(turns.note("earlier flush"))
+    scheduler.call_soon(work)
+    scheduler.call_soon(turns.note("other work"))
+    turns.run_until_noted("flush of a flush")
+    assert turns.notes == ["other work", "earlier flush", "flush", "next iteration", "flush of a flush"]
+
+
 def test_nothing_runs_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """This covers callbacks scheduled before and after the close, and those that threads deliver."""
     freeze(monkeypatch)
     scheduler = turns.scheduler
-    for schedule in (scheduler.call_soon, scheduler.deliver, lambda callback: scheduler.call_later(0, callback)):
+    ways = (scheduler.call_soon, scheduler.call_last, scheduler.deliver, partial(scheduler.call_later, 0))
+    for schedule in ways:
         schedule(turns.note("scheduled before"))
     scheduler.close()
-    for schedule in (scheduler.call_soon, scheduler.deliver, lambda callback: scheduler.call_later(0, callback)):
+    for schedule in ways:
         schedule(turns.note("scheduled after"))
     monkeypatch.undo()
     scheduler.call_later(0, turns.note("scheduled after")).cancel()

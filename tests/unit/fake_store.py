@@ -84,6 +84,9 @@ class FakeScheduler:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.soon.append(callback)
 
+    def call_last(self, callback: Callable[[], None]) -> None:
+        self.call_soon(callback)
+
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> FakeTimer:
         timer = FakeTimer(callback)
         self.later.append(timer)

@@ -50,6 +50,9 @@ class Scheduler(Protocol):
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` in the next iteration, after everything that is already due."""
 
+    def call_last(self, callback: Callable[[], None]) -> None:
+        """Like `call_soon`, but `callback` may also run at the end of this iteration. For flushing output."""
+
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancellable: ...
 
 

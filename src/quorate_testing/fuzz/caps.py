@@ -43,6 +43,9 @@ class Caps:
         self._iteration += 1
         self.begin()
 
+    def call_last(self, callback: Callable[[], None]) -> None:
+        self.call_soon(callback)
+
     def call_soon(self, callback: Callable[[], None]) -> None:
         scheduled_in = self._iteration
 

@@ -5,7 +5,8 @@ deadlines in no fixed order, and libuv fires a timer early if it was set late in
 
 Invariants:
 - No callback runs before its deadline. Callbacks with equal deadlines run in the order of their creation.
-- A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop.
+- A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop. Only
+  `call_last` adds one more pass.
 - A callback that raises does not prevent the others from running.
 - At most about half of the timers in the heap are cancelled ones.
 - No callback runs after `close`, so a stopped node's timers never reach its closed store.
@@ -80,6 +81,9 @@ class LoopScheduler:
         self._loop = loop
         self._soon: list[Callable[[], None]] = []
         """The callbacks to run in the next iteration of the event loop."""
+        self._last: list[Callable[[], None]] = []
+        """The callbacks to run after those. What they flush then leaves without waiting for another iteration."""
+        self._is_scheduled = self._is_running_soon = False
         self._timers: list[_Timer] = []
         self._cancelled = 0
         self._timers_created = 0
@@ -92,7 +96,7 @@ class LoopScheduler:
         self._closed = True
         for timer in self._timers:
             timer.callback = None
-        self._soon, self._timers, self._cancelled = [], [], 0
+        self._soon, self._last, self._timers, self._cancelled = [], [], [], 0
         if self._wake_up is not None:
             self._wake_up.cancel()
             self._wake_up = None
@@ -109,14 +113,34 @@ class LoopScheduler:
     def call_soon(self, callback: Callable[[], None]) -> None:
         if self._closed:
             return
-        # All callbacks of an iteration share one asyncio handle, which costs as much as a typical callback.
-        if not self._soon:
-            self._loop.call_soon(self._run_soon)
+        self._schedule_soon()
         self._soon.append(callback)
+
+    def call_last(self, callback: Callable[[], None]) -> None:
+        if self._closed:
+            return
+        if not self._is_running_soon:
+            self._schedule_soon()
+        self._last.append(callback)
+
+    def _schedule_soon(self) -> None:
+        # All callbacks of an iteration share one asyncio handle, which costs as much as a typical callback.
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._run_soon)
 
     def _run_soon(self) -> None:
         soon, self._soon = self._soon, []
-        for callback in soon:
+        self._is_scheduled, self._is_running_soon = False, True
+        try:
+            self._run_all(soon)
+        finally:
+            self._is_running_soon = False
+        last, self._last = self._last, []
+        self._run_all(last)
+
+    def _run_all(self, callbacks: list[Callable[[], None]]) -> None:
+        for callback in callbacks:
             if self._closed:
                 return
             try:

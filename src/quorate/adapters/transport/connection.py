@@ -242,7 +242,7 @@ class PeerConnection:
         self._queued_bytes = queued_bytes
         queue = self._queue
         if not queue:
-            self._scheduler.call_soon(self.flush)
+            self._scheduler.call_last(self.flush)
         queue.append(message)
         return True
 

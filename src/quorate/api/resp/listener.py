@@ -292,7 +292,7 @@ class RespListener:
         due = self._flush_due
         due.append(connection)
         if len(due) == 1:
-            self.scheduler.call_soon(self._flush)
+            self.scheduler.call_last(self._flush)
 
     def has_stalled(self) -> bool:
         """True from a stall of the event loop until the next punctual sweep. Commands may be older than they look."""

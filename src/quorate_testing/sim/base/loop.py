@@ -122,6 +122,9 @@ class Process:
     def call_soon(self, callback: Callback) -> None:
         self._loop.at(self._loop.now_us, callback, self)
 
+    def call_last(self, callback: Callback) -> None:
+        self.call_soon(callback)
+
     def call_later(self, delay_ms: float, callback: Callback) -> Timer:
         """Never early by the machine's own clock: the true delay is rounded up."""
         delay_us = int(max(0.0, delay_ms) * 1000 / self._rate) + 1
