@@ -27,6 +27,8 @@ LARGE_BODY_BYTES: Final = 256 * KIB
 """Bodies of at least this size are decoded one message at a time, because decoded messages take far more memory."""
 _ELEMENT_BYTES: Final = 48
 """Maximum encoding overhead of one element of a collection, or of one change to it."""
+_ENTRY_BYTES: Final = 64
+"""Maximum encoding overhead of one entry of a replica group's log, and of each record in it."""
 
 encode_messages: Final = msgspec.msgpack.Encoder().encode
 PING: Final = encode_messages([])
@@ -88,6 +90,16 @@ def weigh_writes(writes: list[tuple[Any, ...]]) -> int:
     for write in writes:
         body: bytes = write[2]
         size_bytes += len(body)
+    return size_bytes
+
+
+def weigh_entries(entries: list[Any]) -> int:
+    """Return an upper bound on the encoded size of `entries`, whose `records` map keys to bodies."""
+    size_bytes = _ENTRY_BYTES * len(entries)
+    for entry in entries:
+        records: dict[bytes, bytes] = entry.records
+        for key, body in records.items():
+            size_bytes += _ENTRY_BYTES + len(key) + len(body)
     return size_bytes
 
 

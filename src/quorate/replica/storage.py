@@ -59,7 +59,7 @@ class NodeStorage(Storage):
         )
         self.on_merged: Callable[[bytes], None] | None = None
         """Called with each key that a copy from repair, a restore or another region has changed for readers."""
-        self.tails = TailStore(ports, view, self.commits, self.records, self.registers)
+        self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Final
+
 import msgspec
-import xxhash
+from xxhash import xxh3_64_digest
 
 from quorate.base.errors import StartupError
 from quorate.base.ports import Engine, Space
 
-_CHECK_BYTES = 8
+_CHECK_BYTES: Final = 8
+_checksum: Final[Callable[[bytes], bytes]] = xxh3_64_digest
 
 
 def sealed(document: bytes, key: bytes = b"") -> bytes:
     """`document` with its checksum, ready to be stored. The checksum also covers `key`, if one is given."""
-    return xxhash.xxh3_64_digest(key + document) + document
+    return _checksum(key + document if key else document) + document
 
 
 def opened(stored: bytes, key: bytes = b"") -> bytes | None:

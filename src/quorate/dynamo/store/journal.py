@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
-from xxhash import xxh3_64_digest
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import prefix_end
@@ -30,7 +29,6 @@ _ROW_OVERHEAD_BYTES: Final = 128
 """Replaying a row takes about as long as replaying this many more bytes."""
 _META: Final = Space.META
 _encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
-_checksum: Final[Callable[[bytes], bytes]] = xxh3_64_digest
 
 
 def row_key(number: int) -> bytes:
@@ -93,7 +91,7 @@ class Journal:
         self.size_bytes += len(changes) + _ROW_OVERHEAD_BYTES
         if self.size_bytes >= self.bytes_max:
             self.request_checkpoint()
-        return _META, row_key(self.number - 1), _checksum(changes) + changes  # Like `sealed`, which is not compiled.
+        return _META, row_key(self.number - 1), sealed(changes)
 
     def request_checkpoint(self) -> None:
         if self._request_checkpoint is not None:

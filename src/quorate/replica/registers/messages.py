@@ -12,6 +12,7 @@ from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import Body, Count, Hash, Number, StorageKey
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.net.checks import Checks
+from quorate.net.codec import weigh_entries
 from quorate.net.messages import LIGHT_BYTES, PeerMessage, PeerReply, PeerRequest
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
@@ -19,8 +20,6 @@ TERM_ENDS_MAX: Final = 4
 REPLIES_MAX: Final = 256
 Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MAX)]
 """A group's replicas in ascending order. This is also the group's name."""
-
-_OVERHEAD_BYTES = 64
 
 
 class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -33,13 +32,6 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """True if the entry must be synced before it is applied, even in a group whose majority is all its voters."""
     has_transaction: bool = False
     """True if a transaction of several keys has written here. A backup holds such entries off."""
-
-
-def size_of(entry: Entry) -> int:
-    size_bytes = _OVERHEAD_BYTES
-    for key, body in entry.records.items():
-        size_bytes += _OVERHEAD_BYTES + len(key) + len(body)
-    return size_bytes
 
 
 def _check_entries(previous: Ballot, entries: list[Entry], checks: Checks) -> None:
@@ -77,7 +69,7 @@ class Promise(GroupMessage, frozen=True, tag=201):
     entries: list[Entry]
 
     def weigh(self) -> int:
-        return LIGHT_BYTES + sum(map(size_of, self.entries))
+        return LIGHT_BYTES + weigh_entries(self.entries)
 
     def check(self, checks: Checks) -> None:
         _check_entries(self.previous, self.entries, checks)
@@ -104,7 +96,10 @@ class Accept(GroupMessage, frozen=True, tag=202):
     wants_answer: bool = True
 
     def weigh(self) -> int:
-        return LIGHT_BYTES + sum(map(size_of, self.entries)) + sum([reply.weigh() for reply in self.early_replies])
+        size_bytes = LIGHT_BYTES + weigh_entries(self.entries)
+        for reply in self.early_replies:
+            size_bytes += reply.weigh()
+        return size_bytes
 
     def check(self, checks: Checks) -> None:
         _check_entries(self.previous, self.entries, checks)

@@ -24,7 +24,7 @@ from quorate.replica.registers.traced_buckets import TracedBuckets
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.intent_types import Pending
-from quorate.values.registers.register_types import NO_BALLOT, Register
+from quorate.values.registers.register_types import NO_BALLOT, Register, RegisterHead
 from quorate.values.registers.registers import (
     decode_register,
     is_later,
@@ -50,6 +50,7 @@ class Held:
         self.ballot = NO_BALLOT if register is None else register.ballot
 
 
+_decode_head: Final = msgspec.msgpack.Decoder(RegisterHead).decode
 _NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
 _DECODED_BYTES_MAX: Final = 8 * KIB
 """Maximum encoded size of a register in the cache of decoded registers."""
@@ -79,6 +80,8 @@ class RegisterStore:
         self._recent = recent
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
         """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
+        self._older: dict[bytes, tuple[bytes, Register]] = {}
+        """The part of that cache which is being evicted, one entry at a time. All at once would take milliseconds."""
         self._decoded_bytes = 0
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
@@ -126,37 +129,61 @@ class RegisterStore:
     def apply(self, key: bytes, body: bytes) -> None:
         """Store a decided record from a group's tail, unless a later one is here. Raises `StorageError`."""
         try:
-            held = self.stored(key)
-        except DamagedRecord:
-            held = _NOTHING
-        register = self.unstored(key, body).register
-        assert register is not None
-        if held.register is None or is_later(register, held.register):
-            self.note_operations(key, held, register)
+            register = self._cached(key, body) or decode_register(body)
+        except msgspec.DecodeError as error:
+            raise DamagedRecord(str(error)) from error
+        replaced = self._replaced_by(key, register)
+        if replaced is not None:
+            digest, operations = replaced
+            self._recent.note_register(key, operations, register, register.operations)
             self.note_pending(key, body)
-            self._records.queue(key, body, 0, held.digest)
+            self._records.queue(key, body, 0, digest)
             if key in self.watched:
                 self.on_watched(key)
 
+    def _replaced_by(self, key: bytes, register: Register) -> tuple[int, tuple[int, ...]] | None:
+        """The digest and operation ids of the stored record, or None if `register` is not later than that."""
+        try:
+            stored = self._records.read(key)
+            if stored is None:
+                return ABSENT_DIGEST, ()
+            head: RegisterHead = _decode_head(stored[2])
+            if NO_BALLOT < head.ballot < register.ballot:
+                return stored[0], head.operations
+        except (DamagedRecord, msgspec.DecodeError):
+            pass  # The record is damaged, or has no ballot.
+        try:
+            held = self.stored(key)
+        except DamagedRecord:
+            held = _NOTHING
+        if held.register is None or is_later(register, held.register):
+            return held.digest, operations_of(held.register)
+        return None
+
     def _decode(self, key: bytes, body: bytes) -> Register:
         """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
-        known = self._decoded.get(key)
-        if known is not None and known[0] == body:
-            return known[1]
-        register = decode_register(body)
-        self.remember(key, body, register)
+        register = self._cached(key, body)
+        if register is None:
+            register = decode_register(body)
+            self.remember(key, body, register)
         return register
+
+    def _cached(self, key: bytes, body: bytes) -> Register | None:
+        known: Any = self._decoded.get(key) or self._older.get(key)
+        return None if known is None or known[0] != body else known[1]
 
     def remember(self, key: bytes, body: bytes, register: Register) -> None:
         """Cache `register` as the decoded form of `body`, unless it is large."""
         if len(body) > _DECODED_BYTES_MAX:
             return
-        if self._decoded_bytes >= _ALL_DECODED_BYTES_MAX:
-            self._decoded.clear()
-            self._decoded_bytes = 0
-        known = self._decoded.get(key)
+        known: Any = self._decoded.get(key) or self._older.pop(key, None)
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
         self._decoded[key] = (body, register)
+        while self._decoded_bytes > _ALL_DECODED_BYTES_MAX:
+            if not self._older:
+                self._older, self._decoded = self._decoded, self._older
+            evicted_key, (evicted, _) = self._older.popitem()
+            self._decoded_bytes -= len(evicted_key) + len(evicted) + _DECODED_ENTRY_BYTES
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
         """Remove a record if it has this digest."""

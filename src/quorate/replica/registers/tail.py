@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from enum import Enum
 
-from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry, size_of
+from quorate.net.codec import weigh_entries
+from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
 
@@ -35,9 +36,22 @@ def numbered(term: Ballot, number: int) -> Ballot:
     return Ballot(term.ring_version, term.round, term.proposer, number)
 
 
+class Ahead:
+    """The stable records that a voter stores a few at a time, so that applying their entries later is quick."""
+
+    def __init__(self) -> None:
+        self.last = 0
+        """The last entry whose records are `waiting` or `stored`."""
+        self.waiting: dict[bytes, bytes] = {}
+        self.stored: dict[bytes, bytes] = {}
+        self.appended = 0
+        """How many records the tail has gained since some were last stored."""
+
+
 class Tail:
     def __init__(self, voters: tuple[int, ...]) -> None:
         self.voters = voters
+        self.name = b",".join([b"%d" % voter for voter in voters])
         self.promised = NO_BALLOT
         """The highest term that this voter knows. Its `proposer` is that term's leader."""
         self.floor = self.last = NO_BALLOT
@@ -52,6 +66,7 @@ class Tail:
         self.synced = NO_BALLOT
         self.synced_applied = 0
         """`last` and `applied` as they were at the last sync of the disk."""
+        self.ahead = Ahead()
 
     def after(self, number: int) -> list[Entry]:
         return self.entries[number - self.floor.step :]
@@ -78,19 +93,20 @@ class Tail:
         """Number the entries anew. The tail must be empty."""
         self.floor = self.last = self.synced = NO_BALLOT
         self.applied = self.stable = self.synced_applied = 0
-        self.term_ends = ()
+        self.term_ends, self.ahead = (), Ahead()
 
     def append(self, entry: Entry) -> None:
         if not is_same_term(self.last, entry.ballot):
             self.term_ends = (*self.term_ends, self.last)[-TERM_ENDS_MAX:]
         self.entries.append(entry)
         self.last = entry.ballot
-        self.size_bytes += size_of(entry)
+        self.size_bytes += weigh_entries([entry])
         self.recent.update(entry.records)
+        self.ahead.appended += len(entry.records)
 
     def cut_after(self, number: int) -> None:
         """Remove the entries after `number`, which a later term has replaced."""
-        self.size_bytes -= sum(map(size_of, self.after(number)))
+        self.size_bytes -= weigh_entries(self.after(number))
         del self.entries[number - self.floor.step :]
         self.last = self.ballot_at(number)
         self.term_ends = tuple([end for end in self.term_ends if end.step < number])
@@ -100,7 +116,7 @@ class Tail:
     def raise_floor(self, floor: Ballot) -> None:
         """Drop the entries up to `floor`, which may lie beyond the end."""
         count = floor.step - self.floor.step
-        self.size_bytes -= sum(map(size_of, self.entries[:count]))
+        self.size_bytes -= weigh_entries(self.entries[:count])
         del self.entries[:count]
         self.floor, self.stable = floor, max(self.stable, floor.step)
         if not self.entries:
@@ -109,7 +125,7 @@ class Tail:
             self.set_applied(floor.step)
 
     def set_applied(self, number: int) -> None:
-        self.applied = number
+        self.applied, self.ahead = number, Ahead()
         self.recent = self.records(number, self.last.step)
 
     def records(self, after: int, last: int) -> dict[bytes, bytes]:

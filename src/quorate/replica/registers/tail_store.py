@@ -25,6 +25,7 @@ from quorate.metadata.view import NodeView
 from quorate.replica.registers.messages import Entry
 from quorate.replica.registers.register_store import RegisterStore
 from quorate.replica.registers.tail import Tail
+from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.documents import load_number, opened, save_number, sealed
 from quorate.values.pages.layout import may_be_paged, roots_in
@@ -34,6 +35,8 @@ log: Final = logging.getLogger(__name__)
 
 PREFIX: Final = b"tail "
 FORGOT_KEY: Final = b"forgotten tails"
+_AHEAD_INTERVAL_RECORDS: Final = 4
+_AHEAD_KEYS_MIN: Final = 24
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_state: Final = msgspec.msgpack.Decoder(tuple[Ballot, Ballot, int]).decode
 _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
@@ -52,13 +55,20 @@ class TailStore:
     """All tails of one node. Its methods change a tail in memory and queue the same change for the disk."""
 
     def __init__(
-        self, ports: Ports, view: NodeView, commits: CommitQueue, records: RecordStore, registers: RegisterStore
+        self,
+        ports: Ports,
+        view: NodeView,
+        commits: CommitQueue,
+        records: RecordStore,
+        registers: RegisterStore,
+        cold_reads: ColdReads,
     ) -> None:
         self._ports = ports
         self._view = view
         self._commits = commits
         self._records = records
         self._registers = registers
+        self._cold_reads = cold_reads
         self.tails: dict[tuple[int, ...], Tail] = {}
         self.busy: dict[Tail, None] = {}
         """The tails that have entries."""
@@ -203,25 +213,10 @@ class TailStore:
         """
         if last <= tail.applied:
             return
-        view, failure = self._view, ""
+        stored, failure = tail.ahead.stored, ""
         for key, body in tail.records(tail.applied, last).items():
-            try:
-                if (view.has_bucket_epochs and view.discards(key)) or (
-                    left_out and bucket_of_storage_key(key) in left_out
-                ):
-                    continue
-                bucket = view.bucket_of(key)
-                if bucket.serialised:
-                    self._registers.apply(key, body)
-                else:  # The bucket was converted while this write was in flight.
-                    self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
-            except StorageError as error:
-                failure = str(error)
-            except PeerError as error:
-                log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
-                self.on_gap()
-            if view.region_of:
-                self.on_applied(tail, key, body)
+            if stored.get(key) is not body and not (left_out and bucket_of_storage_key(key) in left_out):
+                failure = self._store(tail, key, body) or failure
         tail.stable = max(tail.stable, last)
         if failure:
             if failure != self._failure:
@@ -232,12 +227,50 @@ class TailStore:
             self._save(tail)
         self._failure = failure
 
+    def store_ahead(self, tail: Tail) -> None:
+        """Store a few stable records, twice as many as the tail has gained. Call this after appending entries.
+
+        Otherwise a checkpoint would store all of them at once, while every request waits. The entries do not count as
+        applied until then. A tail with few keys is left alone: the checkpoint stores only the last record of each.
+        """
+        ahead = tail.ahead
+        if ahead.appended < _AHEAD_INTERVAL_RECORDS or self._cold_reads.is_on:
+            return
+        count, ahead.appended = 2 * ahead.appended, 0
+        if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _AHEAD_KEYS_MIN:
+            ahead.waiting, ahead.last = tail.records(max(tail.applied, ahead.last), tail.stable), tail.stable
+        while count and ahead.waiting and ahead is tail.ahead:  # A watcher of a key may have had the tail applied.
+            key, body = ahead.waiting.popitem()
+            count -= 1
+            if not self._store(tail, key, body):
+                ahead.stored[key] = body
+
+    def _store(self, tail: Tail, key: bytes, body: bytes) -> str:
+        """Store one decided record. Returns why the disk has failed, or "" if it has not."""
+        view, failure = self._view, ""
+        if view.has_bucket_epochs and view.discards(key):
+            return ""
+        bucket = view.bucket_of(key)
+        try:
+            if bucket.serialised:
+                self._registers.apply(key, body)
+            else:  # The bucket was converted while this write was in flight.
+                self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
+        except StorageError as error:
+            failure = str(error)
+        except PeerError as error:
+            log.error("cannot store a decided write; another replica restores it (key %r): %s", key, error)
+            self.on_gap()
+        if view.region_of:
+            self.on_applied(tail, key, body)
+        return failure
+
     def sync(self, tail: Tail, then: Callable[[], None]) -> None:
         """Sync the disk, note how much of `tail` it now has, and call `then`, unless the disk fails."""
         self._commits.wait(True, _on_synced, (tail, tail.last, tail.applied, then))
 
     def _save(self, tail: Tail) -> None:
-        self._commits.put_meta(_name(tail), sealed(_encode((tail.promised, tail.floor, tail.applied))))
+        self._commits.put_meta(PREFIX + tail.name, sealed(_encode((tail.promised, tail.floor, tail.applied))))
         self._commits.wait(False, no_waiter, None)
 
     # --- readers of the storage ---
@@ -313,9 +346,5 @@ def _on_synced(state: tuple[Tail, Ballot, int, Callable[[], None]], durable: boo
         then()
 
 
-def _name(tail: Tail) -> bytes:
-    return PREFIX + b",".join([b"%d" % voter for voter in tail.voters])
-
-
 def _row(tail: Tail, number: int) -> bytes:
-    return b"%b %020d" % (_name(tail), number)
+    return b"%b%b %020d" % (PREFIX, tail.name, number)

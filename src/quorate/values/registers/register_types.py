@@ -49,6 +49,16 @@ class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
     results: tuple[ForwardResult, ...]
 
 
+class RegisterHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The start of an encoded `Register`, with its value left undecoded."""
+
+    clock: msgspec.Raw
+    siblings: msgspec.Raw
+    elements: msgspec.Raw
+    ballot: Ballot
+    operations: tuple[int, ...]
+
+
 class Register(Record, frozen=True):
     """The record of a key in a `conflicts=none` bucket. Its last three fields are encoded only when needed."""
 

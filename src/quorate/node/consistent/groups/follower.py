@@ -11,8 +11,9 @@ from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, IN_FLIGHT_REQUESTS_MAX
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.dynamo.requests import GetResult
+from quorate.net.codec import weigh_entries
 from quorate.node.common.context import NodeContext
-from quorate.replica.registers.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise, size_of
+from quorate.replica.registers.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
 from quorate.replica.registers.tail import Tail, is_same_term
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.pages.layout import may_be_paged
@@ -50,7 +51,7 @@ class Follower:
             term, due_ms = self._sending.get(tail.voters, (None, 0.0))
             if term == message.term and now_ms < due_ms:
                 return
-            self._sending[tail.voters] = (message.term, now_ms + sum(map(size_of, entries)) / BYTES_PER_MS_MIN)
+            self._sending[tail.voters] = (message.term, now_ms + weigh_entries(entries) / BYTES_PER_MS_MIN)
         remembers = self._store.counts_in_takeover(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
         self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
@@ -77,6 +78,8 @@ class Follower:
         tail.stable = max(tail.stable, min(message.stable, tail.last.step))
         if message.applies:
             self._store.apply(tail, tail.stable)
+        else:
+            self._store.store_ahead(tail)
         return True
 
     def answer(self, member: int, message: Accept, tail: Tail) -> None:

@@ -12,6 +12,7 @@ travels in the `Accept`, and the follower passes it on once it has stored the en
 the follower cannot accept, it repeats the request.
 
 *Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The floor then rises.
+Under load they have already stored most of the records, a few with each new entry (`TailStore.store_ahead`).
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ TAIL_BYTES_MAX: Final = 16 * MIB
 """Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
 LARGE_TAIL_BYTES: Final = 1 * MIB
 UNAPPLIED_KEYS_MAX: Final = 2_048
-"""Requests also wait while this many keys are not applied, because a voter applies them without a pause."""
+"""Requests also wait while this many keys are not applied, because a voter may apply them without a pause."""
 RESPONSIVE_MS: Final = 250.0
 """A follower gets early replies for this long after it has accepted a message. Checkpoints renew that."""
 EARLY_BYTES_MAX: Final = 1 * MIB
@@ -279,6 +280,7 @@ class Leader:
         written, registers = self.records, self._node.storage.registers
         self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
         self._needs_sync = self._has_transaction = self._is_open = False
+        self._store.store_ahead(tail)
         self._replicate(self._fastest() if needs_round else [])
         for key in written if registers.watched else ():
             if key in registers.watched:
@@ -492,7 +494,8 @@ class Leader:
         tail, peers, now_ms = self.tail, self._node.peers, self._node.ports.clock.monotonic_ms()
         self._tick_ms = 0.0
         is_large = 4 * tail.size_bytes > TAIL_BYTES_MAX or 2 * len(tail.recent) > UNAPPLIED_KEYS_MAX
-        if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and self._own_sync <= tail.synced.step)):
+        is_ready = self._own_sync <= tail.synced.step and not (tail.ahead.waiting and self.has_room)
+        if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and is_ready)):
             self.checkpoint()
         waiting = [rounds for rounds in (self._rounds, self._synced_rounds) if rounds]
         is_late = any(now_ms - rounds[0].began_ms >= LATE_MS for rounds in waiting)
