@@ -150,7 +150,7 @@ class ColdRequests(Component):
         try:
             self._peers.dispatch.deliver(member, message, self._ports.clock.monotonic_ms() - sent_ms)
         except PeerError as error:
-            log.warning("dropped a message from member %d: %s", member, error)
+            log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
 
     def _refuse(self, member: int, message: Any) -> None:
         """Report the overload to a coordinator. Other messages are dropped, and their senders repeat them."""

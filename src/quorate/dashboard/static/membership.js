@@ -35,7 +35,7 @@ async function commit(kind, change, id, result) {
   byId("plan").close();
   try {
     await send("POST", PATH + kind, { ...change, commit: id });
-    say(result, kind === "abort" ? "The change is being taken back." : "The change has begun.");
+    say(result, kind === "abort" ? "The change is being aborted." : "The change has begun.");
   } catch (error) {
     say(result, `Not started: ${error.message}`, true);
   }

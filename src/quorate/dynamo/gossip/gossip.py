@@ -154,8 +154,7 @@ def encode_state(state: MemberState) -> bytes:
     encoded = _encode(state)
     if len(encoded) > STATE_BYTES_MAX or decode_state(encoded) is None:
         raise CallerError(
-            f"the addresses of member {state.number} are too long for gossip: shorten each to "
-            f"{MEMBER_TEXT_CHARACTERS_MAX} characters"
+            f"this node's addresses are too long for gossip: shorten each to {MEMBER_TEXT_CHARACTERS_MAX} characters"
         )
     return encoded
 

@@ -227,7 +227,10 @@ class Exchange:
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
                 log.debug(
-                    "the comparison of partition %d with member %d did not finish: %s", partition, self.peer, reason
+                    "the comparison of partition %d with %s did not finish: %s",
+                    partition,
+                    self._parts.peers.names([self.peer])[0],
+                    reason,
                 )
             except StorageError as error:
                 errors.append(_ExchangeGivenUp(f"this node's disk: {error}"))

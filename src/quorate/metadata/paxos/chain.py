@@ -147,7 +147,7 @@ class RingChain:
         ballot = Ballot(max(state.promised.round, above.round) + 1, self.number)
         if ballot.round > ROUND_MAX:
             raise Unavailable(
-                f"member {self.number} cannot propose changes, because a peer has made it promise a ballot that is "
+                "this node cannot propose changes, because a peer has made it promise a ballot that is "
                 "too high. Use --node with another node"
             )
         self._ledger.change(replace(state, promised=ballot))

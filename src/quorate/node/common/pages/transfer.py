@@ -125,7 +125,7 @@ class PageTransfer(Component):
                 if self._disconnections.get(member) == disconnections:
                     self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
             except PeerError as error:
-                log.warning("dropped a message from member %d: %s", member, error)
+                log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
 
         def done(fetched: bool) -> None:
             if fetched:
