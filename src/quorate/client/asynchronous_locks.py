@@ -32,10 +32,10 @@ class Lock:
 
     `with bucket.lock("report", ttl=10) as lock:` acquires and releases it. The asynchronous client needs `async with`.
 
-    The lock expires `ttl` seconds after it was taken or extended, so that a holder that crashes does not block
-    the others for ever. Therefore **it cannot promise that its holder is alone**: if the process is suspended for
-    longer, by its machine or a long garbage collection, it goes on working after another client has taken the lock, and
-    notices nothing.
+    The lock expires `ttl` seconds after it was taken or extended, so that a holder that crashes does not block the
+    others forever. Therefore **it cannot promise that its holder is alone**: if the process is suspended for longer, by
+    its machine or a long garbage collection, it goes on working after another client has taken the lock, and notices
+    nothing.
 
     The fencing `token` closes this gap. It is a 64-bit integer that grows each time that the lock is taken. Send it
     with each write to what the lock protects, store it there, and refuse a write whose token is smaller than the stored

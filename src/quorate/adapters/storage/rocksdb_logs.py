@@ -1,7 +1,7 @@
 """Fixes a kind of damage in RocksDB's logs (`*.log` and `MANIFEST-*`) that would make RocksDB hang at startup.
 
 A log consists of 32 KiB blocks of records: checksum (4 bytes), length (2), type (1) and body. Some types are reserved
-for recycled log files. If a flipped bit produces such a type after an ordinary record, RocksDB's reader loops for ever,
+for recycled log files. If a flipped bit produces such a type after an ordinary record, RocksDB's reader loops forever,
 before it looks at the checksum.
 
 `disarm_records` overwrites such a type with that of an ordinary record, and the checksum then decides whether the

@@ -147,7 +147,7 @@ def size_or_zero(path: Path) -> int:
 def flush_busy(family: Rdict, timeout_s: float) -> None:
     """Flush a column family that is still being written, for at most `timeout_s`. Raises the binding's errors.
 
-    If flushes are behind, RocksDB can drop a request and then wait for it for ever, so requests are made without
+    If flushes are behind, RocksDB can drop a request and then wait for it forever, so requests are made without
     waiting. Each seals a memtable, and too many of those block writes. So one is repeated only if it seems dropped.
     """
     deadline = time.monotonic() + timeout_s

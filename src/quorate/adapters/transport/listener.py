@@ -43,7 +43,7 @@ class TlsListener:
         self._make = make
         self._accept_tasks: list[asyncio.Task[None]] = []
         self._tls_handshakes: dict[asyncio.Task[None], None] = {}
-        """TLS handshakes under way, the oldest first."""
+        """TLS handshakes in progress, the oldest first."""
         self._refusal_log = OnceLog()
 
     async def start(self, host: str, port: int) -> None:
@@ -62,7 +62,7 @@ class TlsListener:
         self._accept_tasks = [loop.create_task(self._accept(listener)) for listener in listeners]
 
     async def close(self) -> None:
-        """Stop accepting, and cancel the TLS handshakes that are under way. Idempotent."""
+        """Stop accepting, and cancel the TLS handshakes that are in progress. Idempotent."""
         tasks = [*self._accept_tasks, *self._tls_handshakes]
         for task in tasks:
             task.cancel()

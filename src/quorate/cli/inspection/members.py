@@ -74,7 +74,7 @@ def _ago(seconds: float) -> str:
 def ring_command(cluster: Cluster, as_json: bool) -> None:
     """Show the share of the ring that each node owns.
 
-    While a change of membership is under way, partitions and weights are shown as before → after. --json prints the
+    While a change of membership is in progress, partitions and weights are shown as before → after. --json prints the
     whole ring, with the change under "transition".
     """
     ring = cluster.document("KV.RING")

@@ -180,7 +180,7 @@ class Damage:
     """Removes a damaged record that no replica can restore.
 
     An exchange normally replaces a damaged record with a peer's copy. If the other replicas have since removed the key,
-    the damaged bytes would stay, and this replica would refuse reads of the key for ever. Removing them immediately is
+    the damaged bytes would stay, and this replica would refuse reads of the key forever. Removing them immediately is
     unsafe: this replica would answer "not found" while the only good copy may be unreachable. So they are removed after
     a comparison with *every* other replica.
 

@@ -84,7 +84,7 @@ class BucketView:
         """The number of replicas that can acknowledge a write."""
         self.strict = properties.strict
         self.converting = False
-        """True while a change of the bucket's `conflicts` setting is under way (`node.upkeep.buckets.conversion`)."""
+        """True while a change of the bucket's `conflicts` setting is in progress (`node.upkeep.buckets.conversion`)."""
         self.read_only = properties.read_only is True
         self.every_region = properties.every_region is True
         """True if a write is acknowledged only when every region has stored it."""

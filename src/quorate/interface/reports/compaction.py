@@ -1,8 +1,8 @@
 """Decides when a node compacts its files to free disk space.
 
 The engine merges files by their sizes as they are written. A *removal* (the engine's own delete marker) is small
-however much data it deletes, and an idle node writes nothing, so the engine alone would keep garbage for ever. Either
-of two signs starts a compaction:
+however much data it deletes, and an idle node writes nothing, so the engine alone would keep garbage forever. Either of
+two signs starts a compaction:
 
 - Removals are a large share of the engine's entries. This finds purged tombstones, dropped buckets, delivered hints and
   partitions that have moved away, within seconds.

@@ -114,7 +114,7 @@ def _has_sides(metadata: ClusterMetadata) -> bool:
 def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetadata:
     """Return the next metadata, with the bucket properties `buckets`. If they change a quorum, it begins a plan.
 
-    Raises `CallerError` if a plan is needed while another is under way.
+    Raises `CallerError` if a plan is needed while another is in progress.
     """
     wanted = replace(present.next_version(), buckets=buckets)
     return _begin_bucket_plan(present, buckets, present.buckets) if _differ(present, wanted) else wanted

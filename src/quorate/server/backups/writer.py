@@ -275,7 +275,7 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
     `good_id` is the good backup that the caller has just made. If it does not look good in `folder`, the other parts
     are on other disks, and what `record_good` has recorded counts too.
 
-    Other nodes' parts are removed as well. Otherwise those of a node that has left would stay for ever.
+    Other nodes' parts are removed as well. Otherwise those of a node that has left would stay forever.
     """
     own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_NAME).exists()}
     good = good_backups(Folder(folder), node, keep)

@@ -22,8 +22,8 @@ abort changes nothing. One ring version (`READ_NEW`) then replaces all groups. T
 ones fetch what the copy missed, and the plan ends. So no group has two sets of replicas, and at most two generations of
 groups exist.
 
-**The upgrade** is one ring version, decided while no plan is under way. It stops the per-key proposers, and the groups
-start with empty tails. Their replicas are incomplete, like those of any new group.
+**The upgrade** is one ring version, decided while no plan is in progress. It stops the per-key proposers, and the
+groups start with empty tails. Their replicas are incomplete, like those of any new group.
 """
 
 from __future__ import annotations
@@ -229,7 +229,7 @@ class Node:
         """The last entry that a majority is known to have synced in one term. Every later term has it."""
         self.closed: set[Group] = set()
         self.comparing: dict[Group, dict[int, set[Group]]] = {}
-        """For each comparison under way, the peers so far and their `intact_groups`."""
+        """For each comparison in progress, the peers so far and their `intact_groups`."""
 
     # --- storage and rings ---
 
@@ -496,7 +496,7 @@ class Node:
     # --- incomplete replicas ---
 
     def skip(self, group: Group, floor: int) -> None:
-        """Note that entries up to `floor` are missing. A comparison under way may have missed them too."""
+        """Note that entries up to `floor` are missing. A comparison in progress may have missed them too."""
         self.store(group, self.replica(group)._replace(applied=floor, has_gap=True))
         self.comparing.pop(group, None)
 

@@ -188,7 +188,7 @@ def _environment(hash_seed: int | None) -> Iterator[None]:
 def _serve(connection: Connection[object, object], function: Callable[[object], object]) -> None:
     """The main loop of a worker: run tasks until the connection closes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.freeze()  # Imported objects live for ever, so garbage collection can skip them.
+    gc.freeze()  # Imported objects live forever, so garbage collection can skip them.
     while True:
         try:
             task = connection.recv()

@@ -37,7 +37,7 @@ class Bank:
             return self._transfer_watching(source, target, amount if rng.chance(0.6) else None)
         if form == "close":
             return table.script(CLOSE_ACCOUNT, [source, target])
-        if form == "touch":  # A write to one key, which must not undo or skip a transfer that is under way.
+        if form == "touch":  # A write to one key, which must not undo or skip a transfer that is in progress.
             return table.command(*rng.choice((("INCRBY", source, "0"), ("EXPIRE", source, str(YEAR_S)))))
         if rng.chance(0.5):
             return self.audit(table)

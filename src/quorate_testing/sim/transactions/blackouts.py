@@ -1,4 +1,4 @@
-"""Cuts the power of a majority of the nodes, or of all, while transactions are under way.
+"""Cuts the power of a majority of the nodes, or of all, while transactions are in progress.
 
 Each disk loses a different share of its unsynced writes. With `durability=os`, those include acknowledged writes of
 single keys, as documented. Only this workload can check that; the others use `faults/hosts.py`.

@@ -1,7 +1,7 @@
 """Presents the ring to Redis Cluster clients as ranges of slots, each with one master and no replicas.
 
 A partition's master is the first reachable member of its preference list, so clients that refresh their slots route
-around a dead node. Replicas are never listed, because some clients remember a node's first role for ever. If the bucket
+around a dead node. Replicas are never listed, because some clients remember a node's first role forever. If the bucket
 `default` has `placement=together`, one master has all slots.
 
 During a membership change, the view uses the ring that serves reads. With several regions, it has only the members of

@@ -6,7 +6,7 @@ changes during that time, a restore can resolve every intent by its primary. `qu
 these stages:
 
 1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
-2. `freeze`: the node accepts no change of an intent or commit record, and finishes those under way.
+2. `freeze`: the node accepts no change of an intent or commit record, and finishes those in progress.
 3. `seal`, just before the copy: its storage gets all that its groups have accepted. From now on it accepts no
    transaction even from a leader that the command missed.
 4. `end`, when all have made their copies.
