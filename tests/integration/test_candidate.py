@@ -29,7 +29,7 @@ from quorate.server.cluster.cluster_file import (
     write_cluster_file,
 )
 from quorate.server.cluster.identity import NewMembership, StartupIdentity, establish, identify
-from quorate.server.cluster.joining import Application, Waiting, check_membership, prepare
+from quorate.server.cluster.joining import JoinApplication, Waiting, check_membership, prepare
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
 from tests.free_ports import free_ports
@@ -65,7 +65,7 @@ class Wait:
     def __init__(self, path: Path, settings: NodeConfiguration) -> None:
         self.settings = settings
         self.directory = DataDirectory.open(path)
-        self.application: Application = prepare(settings, self.directory)
+        self.application: JoinApplication = prepare(settings, self.directory)
         self.events: list[tuple[str, dict[str, Any]]] = []
         self.emitted = asyncio.Event()
         self.stopping = asyncio.Event()

@@ -78,7 +78,7 @@ class Stores(RuleBasedStateMachine):
             if any(proof not in twin.took_part for twin in self.twins.values()):
                 return  # The store was restored since, and does not remember the first request.
             for number in reached:
-                self.stores[number].conclude(proof.partitions, proof.stamp)
+                self.stores[number].record_all_confirmed(proof.partitions, proof.stamp)
             proof.removed |= len(reached) == len(MEMBERS)
 
     @rule(partitions=some, skew=skew_ms)
@@ -90,7 +90,7 @@ class Stores(RuleBasedStateMachine):
         stamp = store.next_stamp(partitions, FOUNDER, max(1, self.now_ms + skew))
         if store.may_confirm(partitions, stamp):
             store.confirm(partitions, stamp)
-            store.conclude(partitions, stamp)
+            store.record_all_confirmed(partitions, stamp)
 
     @rule(number=member, ago=latest)
     def set_back(self, number: int, ago: int) -> None:

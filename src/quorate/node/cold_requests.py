@@ -75,10 +75,10 @@ class ColdRequests(Component):
         """
         self._disconnections: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
-        cold.on_switch = self._on_switch
-        self._on_switch()
+        cold.on_switch = self._on_disk_speed_change
+        self._on_disk_speed_change()
 
-    def _on_switch(self) -> None:
+    def _on_disk_speed_change(self) -> None:
         self._peers.dispatch.parks = self._parks_message if self._cold.is_on else None
 
     def on_disconnected(self, member: int) -> None:
@@ -115,7 +115,7 @@ class ColdRequests(Component):
         def find() -> list[Row]:
             rows = self._cold.cold_for([key], writes) if placement.coordinates else []
             if names and placement.coordinates and not rows:
-                rows = self._pages.on_paths(key, names)
+                rows = self._pages.cold_rows_on_paths(key, names)
             if (writes or not placement.coordinates) and not all(map(self._peers.usable, placement.all_replicas)):
                 rows += self._cold_hints(key, placement.all_replicas)
             return rows

@@ -76,7 +76,7 @@ class CompletionStore:
             self._ports.engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
             self._is_saved = True
 
-    def distrust(self) -> None:
+    def assume_records_lost(self) -> None:
         """Assume that earlier records are lost, because the store is an old copy. Raises `StorageError`."""
         self.complete_since_ms = self._ports.clock.monotonic_ms()
         if self._is_saved:

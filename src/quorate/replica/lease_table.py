@@ -42,7 +42,7 @@ EXPIRE: Final = 2
 its old TTL. Other writes merge with the change."""
 TAKE: Final = 3
 """The mode for a command that takes data from a key stored in several regions. The first region grants it."""
-_RIVALS: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
+_EXCLUDED_MODES: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
 """For each mode, the modes that it excludes."""
 
 HOLD_MS: Final = 200
@@ -101,7 +101,7 @@ class LeaseTable:
         name = (asked.member, asked.number)
         if name in self._all or len(self._all) >= GRANTS_MAX:
             return name in self._all and self._all[name].is_granted
-        rivals = self._rivals(asked)
+        rivals = self._conflicting_grants(asked)
         asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
         if asked.is_granted:
             for one in rivals:
@@ -143,11 +143,11 @@ class LeaseTable:
         if self._in_doubt[oldest] <= now_ms or len(self._in_doubt) > GRANTS_MAX:
             self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
 
-    def _rivals(self, asked: Grant) -> list[Grant]:
+    def _conflicting_grants(self, asked: Grant) -> list[Grant]:
         """The requests that conflict with `asked`. `WRITE` and `MOVE` requests from the same member do not conflict,
         because that member orders them itself."""
         found: list[Grant] = []
-        for mode in _RIVALS[asked.mode]:
+        for mode in _EXCLUDED_MODES[asked.mode]:
             if others := self._by_key.get((asked.key, mode)):
                 is_ordered = max(mode, asked.mode) <= MOVE
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]

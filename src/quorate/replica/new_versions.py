@@ -135,7 +135,7 @@ def result_of_retry(record: Record, seen: Context | None, done: Sibling | None, 
     return PutResult(context_after_put(record, clock, done, name, since), len(without_losers(record.siblings)))
 
 
-def _ended_before(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
     """The outcome of a request whose write was already applied and then replaced. Raises `CallerError` unless the
     request is flagged as a retry."""
     if not request.repeated:
@@ -246,7 +246,7 @@ class NodeVersions(NewVersions):
         if operation and record is not None:
             done = done_before(record, request)
             if has_ended(record, operation):
-                return _ended_before(record, marker, request, name)
+                return _earlier_outcome(record, marker, request, name)
             if done is not None and (stands_alone(done, record) or not replaces_all):
                 return self._repeat_result(record, marker, done, request, name, replaces_all)
         keeps_elements = None

@@ -53,7 +53,7 @@ class NodeValues(Values):
         merged = self._pages.synced(key, mine, theirs) if mine.elements or theirs.elements else sync(mine, theirs)
         if last_write_wins:
             merged = resolve_last_write_wins(merged, True)
-        merged = self._deduplication.applied(key, merged, last_write_wins)
+        merged = self._deduplication.hide_stale_retries(key, merged, last_write_wins)
         self._deduplication.record_replaced(key, mine, merged)
         return merged
 

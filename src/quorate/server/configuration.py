@@ -58,7 +58,7 @@ REQUEST_TIMEOUT_SETTING_MAX_MS = REQUEST_TIMEOUT_MAX_MS // 2
 CACHE_BYTES_MIN: Final = 24 * MIB
 CACHE_BYTES_DEFAULT_MIN: Final = 96 * MIB
 CACHE_BYTES_DEFAULT_MAX: Final = 768 * MIB
-SHARE: Final = 24
+CACHE_MEMORY_SHARE: Final = 24
 """By default, the caches get this fraction of the memory (1/24), so three nodes on one machine use an eighth."""
 
 
@@ -424,6 +424,6 @@ class CacheBytes(NamedTuple):
 
 def cache_bytes(wanted: int, memory: int, workers: int = 1) -> CacheBytes:
     """Divide `wanted` bytes among a node's caches. If `wanted` is 0, the host's `workers` share a part of `memory`."""
-    host_total = min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // SHARE))
+    host_total = min(CACHE_BYTES_DEFAULT_MAX, max(CACHE_BYTES_DEFAULT_MIN, memory // CACHE_MEMORY_SHARE))
     total = wanted or max(CACHE_BYTES_MIN, host_total // workers)
     return CacheBytes(records=total // 3, blocks=total - total // 3)

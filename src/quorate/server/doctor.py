@@ -87,7 +87,7 @@ class _ExpectedSetup(NamedTuple):
     """True if the other nodes need not be running yet, because all of them are founding a cluster together."""
 
 
-def examine(configuration: NodeConfiguration) -> Iterator[Finding]:
+def run_checks(configuration: NodeConfiguration) -> Iterator[Finding]:
     """Run the checks in order. Raises `StartupError` if there is nothing to check."""
     if not configuration.data:
         raise StartupError("name the node's data directory, which need not exist yet. Add --data DIR")

@@ -102,10 +102,10 @@ def _with_one_ttl(record: Record, now_ms: int) -> Record:
     elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
     alone = current_key_epoch([], expiry_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
-        elements = tuple([_prolonged_expiry(element, found) for element in elements])
+        elements = tuple([_extended_expiry(element, found) for element in elements])
     if _ends_before(current_key_epoch([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
-        siblings = [_prolonged_attempt(one, latest, found) for one in siblings]
-        latest = _prolonged_attempt(latest, latest, found)
+        siblings = [_extend_attempt(one, latest, found) for one in siblings]
+        latest = _extend_attempt(latest, latest, found)
     left = current_key_epoch([latest], expiry_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
         elements = tuple([_exact_expiry(element, found) for element in elements])
@@ -127,7 +127,7 @@ def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
     return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
 
-def _prolonged_expiry(element: Element, found: KeyEpoch) -> Element:
+def _extended_expiry(element: Element, found: KeyEpoch) -> Element:
     if (expiry := _present_expiry(element, found)) is None:
         return element
     if _ends_before(expiry.expiry_ms, found):
@@ -142,7 +142,7 @@ def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
     return element if exact == expiry else replace(element, value=exact, time=min(element.time + 1, TIME_MAX))
 
 
-def _prolonged_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
+def _extend_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
     """Give the key's TTL to the sibling `one`, if it is `latest` or a retry of the same put. A later EXPIRE still
     overrides that TTL."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:

@@ -54,7 +54,7 @@ def decode(text: str) -> Counter[int]:
     if (cookie, length, digits, lowest) != (_COOKIE, len(data) - _HEADER.size, _DIGITS, 1):
         raise ValueError("not an HDR histogram of microseconds with three digits")
     bucket = 0
-    for number in _numbers(data[_HEADER.size :]):
+    for number in _decode_varints(data[_HEADER.size :]):
         if number > 0:
             if bucket > _bucket_index(LATENCY_US_MAX):
                 raise ValueError("the histogram has a latency above its limit")
@@ -77,7 +77,7 @@ def _append(payload: bytearray, number: int) -> None:
     payload.append(rest)
 
 
-def _numbers(payload: bytes) -> Iterator[int]:
+def _decode_varints(payload: bytes) -> Iterator[int]:
     value = shift = 0
     for byte in payload:
         value |= (byte & 0x7F) << shift

@@ -60,18 +60,18 @@ class HostilePeer:
         faults.expected = IMPERSONATED
         self._rng = Streams(seed).stream("hostile")
         self._kinds = message_kinds()
-        self._lives = 0
+        self._clusters_created = 0
         self.sent = self.refused = 0
         self._recent: deque[str] = deque(maxlen=CONTEXT_MESSAGES)
         self._new_cluster()
 
     def _new_cluster(self) -> None:
         """Create a new cluster."""
-        self._lives += 1
+        self._clusters_created += 1
         self._checks = 0
         self._seen: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)
         self._faults.context = "a new cluster"
-        self.world = FuzzCluster(self._seed * 1_000 + self._lives, self._faults)
+        self.world = FuzzCluster(self._seed * 1_000 + self._clusters_created, self._faults)
         self.world.network.on_deliver = self._watch
         self._meant = PeerValues(self.world, self._rng)
         self._values = TypedValues(self._rng, self._meant.named, TRUSTED_FIELDS)

@@ -31,7 +31,7 @@ class TypedValues:
         """The fields listed in `certain` always get their value from `named`."""
         self._rng = rng
         self._value_for_field = named
-        self._certain = certain
+        self._always_named_fields = certain
 
     def message(self, kind: inspect.StructType) -> list[Any]:
         """Return a message of this type."""
@@ -40,7 +40,7 @@ class TypedValues:
     def field(self, kind: inspect.StructType, place: int) -> Any:
         """Return a value for one field of a message."""
         field = kind.fields[place]
-        if field.name in self._certain or self._rng.chance(PLAUSIBLE_SHARE):
+        if field.name in self._always_named_fields or self._rng.chance(PLAUSIBLE_SHARE):
             value = self._value_for_field(field.name)
             if value is not NO_VALUE:
                 return value

@@ -136,7 +136,7 @@ def _new_cluster(folder: Path, options: Options, network: Namespaces | None) -> 
         folder,
         options.node_command,
         addresses=network.address if network is not None else None,
-        launcher=network.launcher if network is not None else _here,
+        launcher=network.launcher if network is not None else _no_launcher,
         workers=2 if options.trial == LOST_HOST else 1,
     )
 
@@ -201,5 +201,5 @@ async def _transactions(ground: Environment, folder: Path, options: Options, rep
         report.violations += trial.table.violations
 
 
-def _here(_number: int) -> Sequence[str]:
+def _no_launcher(_number: int) -> Sequence[str]:
     return ()

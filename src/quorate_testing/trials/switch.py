@@ -53,7 +53,7 @@ class Switch:
         """Read frames from `file` from now on, and write frames to it. `close` closes it."""
         assert port not in self._files
         self._files[port] = file
-        self._loop.add_reader(file, self._readable, port)
+        self._loop.add_reader(file, self._on_readable, port)
 
     def delay(self, port: int, delay_ms: float, target: int | None = None) -> None:
         """Delay frames from `port` to `target`, or to all ports, by `delay_ms`. 0 removes the delay."""
@@ -69,7 +69,7 @@ class Switch:
             os.close(file)
         self._files.clear()
 
-    def _readable(self, port: int) -> None:
+    def _on_readable(self, port: int) -> None:
         # A device that is down, or gone with its namespace, cannot be read.
         with suppress(OSError):
             for _ in range(FRAMES_PER_TURN):
@@ -86,9 +86,9 @@ class Switch:
                 self._forward(target, frame)
             elif self._waiting < WAITING_MAX:
                 self._waiting += 1
-                self._loop.call_later(delay_s, self._due, target, frame)
+                self._loop.call_later(delay_s, self._forward_due_frames, target, frame)
 
-    def _due(self, target: int, frame: bytes) -> None:
+    def _forward_due_frames(self, target: int, frame: bytes) -> None:
         self._waiting -= 1
         if not self._closed:
             self._forward(target, frame)

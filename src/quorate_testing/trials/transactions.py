@@ -179,7 +179,7 @@ class TransactionTrial:
         """Repeat a command until it succeeds or `took_effect` is true, because a fault may have lost only its reply."""
         deadline = time.monotonic() + WAIT_S
         while True:
-            code, _, errors = await self._quorate(command, node.name, "--yes")
+            code, _, errors = await self._run_quorate(command, node.name, "--yes")
             if not code or took_effect():
                 return
             self.table.count(f"{command}s refused")
@@ -193,7 +193,7 @@ class TransactionTrial:
         while True:
             attempt += 1
             began_us, path = self.table.now_us(), folder / str(attempt)
-            _, output, errors = await self._quorate("backup", str(path), "--json")
+            _, output, errors = await self._run_quorate("backup", str(path), "--json")
             if output and json.loads(output).get("covered"):
                 self._backups.append((path, began_us))
                 return
@@ -216,7 +216,7 @@ class TransactionTrial:
         await self._cluster.stop_all()
 
     async def _restore(self, path: Path, *options: str) -> None:
-        code, _, errors = await self._quorate("restore", str(path), *options)
+        code, _, errors = await self._run_quorate("restore", str(path), *options)
         if code:
             raise TrialError(f"the restore of {path} has failed: {errors}")
 
@@ -229,18 +229,18 @@ class TransactionTrial:
     async def _audit(self, table: Table, suffix: str = "") -> None:
         deadline = time.monotonic() + WAIT_S
         for scenario in self._scenarios:
-            while not await self._ask_any(scenario.audit(table), suffix):
+            while not await self._ask_any_node(scenario.audit(table), suffix):
                 if time.monotonic() > deadline:
                     raise TrialError(f"{scenario.keys[:3]} cannot be read")
                 await asyncio.sleep(RETRY_S)
 
-    async def _ask_any(self, dialogue: Dialogue[bool], suffix: str) -> bool:
+    async def _ask_any_node(self, dialogue: Dialogue[bool], suffix: str) -> bool:
         cluster = self._cluster
         with suppress(Unavailable):
             return await run_dialogue(self._rng.choice(cluster.addresses()), cluster.password, dialogue, suffix)
         return False
 
-    async def _quorate(self, *arguments: str) -> tuple[int, str, str]:
+    async def _run_quorate(self, *arguments: str) -> tuple[int, str, str]:
         """Run a `quorate` command, and return (exit code, stdout, stderr)."""
         cluster = self._cluster
         process = await asyncio.create_subprocess_exec(

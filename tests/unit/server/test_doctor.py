@@ -19,7 +19,7 @@ from quorate.server.doctor import (
     check_memory,
     check_names,
     check_peers,
-    examine,
+    run_checks,
 )
 from tests.certificates import DAY_S, Authority
 
@@ -33,7 +33,7 @@ def resolved(own: str, other: str = "10.0.0.1") -> dict[str, str]:
 
 
 def finding(configuration: NodeConfiguration, check: str) -> Finding:
-    (found,) = [one for one in examine(configuration) if one.check == check]
+    (found,) = [one for one in run_checks(configuration) if one.check == check]
     return found
 
 

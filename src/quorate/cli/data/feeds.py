@@ -17,7 +17,7 @@ from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document
 from quorate.client.asynchronous_indexes import unrepeated
 from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, Repeats
-from quorate.server.directory.json_files import failing_as
+from quorate.server.directory.json_files import raise_os_errors_as
 
 RETRY_WINDOW_MS = 10_000
 """How long `watch` repeats a request that the cluster cannot answer."""
@@ -93,12 +93,12 @@ def _line(row: list[Any], as_json: bool) -> bytes:
 
 
 def _stored(path: Path | None) -> bytes:
-    with failing_as(CallerError, f"cannot read {path}"):
+    with raise_os_errors_as(CallerError, f"cannot read {path}"):
         return path.read_bytes().strip() if path is not None and path.exists() else b""
 
 
 def _store(path: Path, cursor: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
-    with failing_as(CallerError, f"cannot write {path}"):
+    with raise_os_errors_as(CallerError, f"cannot write {path}"):
         new.write_bytes(cursor + b"\n")
         new.replace(path)

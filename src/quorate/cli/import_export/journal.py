@@ -23,7 +23,7 @@ from quorate.base.errors import CallerError, StartupError
 from quorate.cli.common.options import is_same_file
 from quorate.cli.connections.link import Cluster
 from quorate.cli.import_export.rows import Rejected
-from quorate.server.directory.json_files import Kind, failing_as, read_as, write_document
+from quorate.server.directory.json_files import Kind, raise_os_errors_as, read_as, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
 RESTART = "start over with --restart"
@@ -106,7 +106,7 @@ class Journal:
         """Append `rows` to the report of rejected rows. Raises `CallerError` if it cannot be written."""
         lines = [{"line": row.line, "reason": row.reason, "row": row.excerpt} for row in rows]
         data = b"".join(msgspec.json.encode(line) + b"\n" for line in lines)
-        with failing_as(CallerError, f"cannot report rejected rows in {self.rejects_path}"):
+        with raise_os_errors_as(CallerError, f"cannot report rejected rows in {self.rejects_path}"):
             self.progress.rejects_bytes = append_durably(self.rejects_path, data)
         self.progress.rejected += len(rows)
 
@@ -129,7 +129,9 @@ def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
 
 
 def writing_journal(path: Path) -> AbstractContextManager[None]:
-    return failing_as(CallerError, f"cannot write the import journal {path}", "Choose another file with --journal")
+    return raise_os_errors_as(
+        CallerError, f"cannot write the import journal {path}", "Choose another file with --journal"
+    )
 
 
 def append_durably(path: Path, data: bytes) -> int:

@@ -20,7 +20,7 @@ from quorate.cli.import_export.dynamodb_export import FILES, SUMMARY
 from quorate.cli.output.tables import progress_bar, size_text
 from quorate.server.backups.object_store import SCHEME, ObjectStore
 from quorate.server.backups.parts import pieces
-from quorate.server.directory.json_files import failing_as
+from quorate.server.directory.json_files import raise_os_errors_as
 
 
 class PathOrS3(LocalPath):
@@ -38,7 +38,7 @@ class PathOrS3(LocalPath):
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
     """Yield a private folder in TMPDIR, and remove it afterwards. Raises `CallerError` if there is no such place."""
-    with failing_as(CallerError, "cannot create a temporary folder", "Set TMPDIR"):
+    with raise_os_errors_as(CallerError, "cannot create a temporary folder", "Set TMPDIR"):
         folder = tempfile.TemporaryDirectory(prefix="quorate-")
     with folder as name:
         yield Path(name)
@@ -87,7 +87,7 @@ def download_temporarily(store: ObjectStore) -> Iterator[Path]:
         path = folder / (PurePosixPath(store.prefix).name or "export")
         with (
             transfer_bar(sum(sizes.values()), "downloaded") as on_bytes,
-            failing_as(CallerError, f"cannot download {store} to {folder.parent} (TMPDIR)"),
+            raise_os_errors_as(CallerError, f"cannot download {store} to {folder.parent} (TMPDIR)"),
         ):
             for name in sizes:
                 store.download(name, path / name, on_bytes)

@@ -34,7 +34,7 @@ from quorate.net.address import split_address
 from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import HTTP_OFFSET
-from quorate.server.directory.data_directory import close_to_others, erase_node, keep_private
+from quorate.server.directory.data_directory import erase_node, keep_private, restrict_to_owner
 
 BASE_PORTS: Final = range(31_100, 32_500)
 """Below the range of ephemeral ports, because an outgoing connection could otherwise take the port of a killed node."""
@@ -292,7 +292,7 @@ def main(first: Order) -> None:
     with socket.socket(fileno=os.dup(0)) as channel, ExitStack() as held:
         try:
             plan = _open(first, held)
-            close_to_others(plan.path)
+            restrict_to_owner(plan.path)
         except QuorateError as error:
             channel.sendall(msgspec.json.encode(_refusal(first, error)) + b"\n")
             return

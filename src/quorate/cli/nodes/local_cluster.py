@@ -42,7 +42,7 @@ from quorate.server.cluster.cluster_file import (
 )
 from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
-from quorate.server.directory.data_directory import WORKERS_FILE, close_to_others, keep_private, new_id, refuse_newer
+from quorate.server.directory.data_directory import WORKERS_FILE, keep_private, new_id, refuse_newer, restrict_to_owner
 from quorate.server.network.client_ports import check_free
 
 NODES_DEFAULT = 3
@@ -240,7 +240,7 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
     """
     keep_private()
     plan = plan_cluster(data, **layout)
-    close_to_others(plan.path)
+    restrict_to_owner(plan.path)
     environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
 
     def serves(children: list[Child]) -> None:

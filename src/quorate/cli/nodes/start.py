@@ -148,10 +148,10 @@ def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
 
     Exits with 1 if there is a problem, and with 0 if there are only warnings.
     """
-    from quorate.server.doctor import examine  # noqa: PLC0415 - `--help` loads no engine
+    from quorate.server.doctor import run_checks  # noqa: PLC0415 - `--help` loads no engine
 
     found = []
-    for finding in examine(configuration_of(config, flags)):
+    for finding in run_checks(configuration_of(config, flags)):
         found.append(finding)
         if not as_json:
             _print(*finding)

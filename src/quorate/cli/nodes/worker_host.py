@@ -40,8 +40,8 @@ from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, 
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,
     addresses_of_new,
+    empty_directory_error,
     given_cluster,
-    holds_nothing,
     make_cluster,
     refuse_used,
 )
@@ -111,7 +111,7 @@ class WorkerHost:
             self._resume(known)
         founds = self._makes_cluster()
         if founds and not (self.configuration.new_cluster or self.directory.made):
-            raise holds_nothing(self._path)
+            raise empty_directory_error(self._path)
         if self.configuration.new_cluster:
             refuse_used(self.directory, not founds)
         if known is None:

@@ -116,7 +116,7 @@ class _Guard:
         self._reply_of = reply_of
         self._completions = _Completions()
 
-    async def stops(self, inside: Session) -> bool:
+    async def prevents_writes(self, inside: Session) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
         self._completions = completions = await load(inside, self.key, _COMPLETIONS) or _Completions()
         for completion in completions.kept:
@@ -142,7 +142,7 @@ class _Guard:
 
 def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
     """Add a record, and evict old ones. Recent records of retries are never evicted, because their first attempts may
-    still arrive. `stops` bounds their number."""
+    still arrive. `prevents_writes` bounds their number."""
     recent = [one for one in completions.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
     recent += [*completions.kept[-_LATEST_KEPT:], new]
     excess = sum([_COMPLETION_BYTES + len(one.reply) for one in recent]) - COMPLETIONS_BYTES_MAX
@@ -181,7 +181,7 @@ class Token(NamedTuple):
     def key(self) -> Key:
         return TOKEN_BUCKET, self.name
 
-    async def stops(self, inside: Session) -> bool:
+    async def prevents_writes(self, inside: Session) -> bool:
         used, attempt = await load(inside, self.key, _TOKEN_USES), self.attempt
         if isinstance(used, _TokenUse):
             if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):

@@ -81,7 +81,7 @@ class Guard(Protocol):
     @property
     def key(self) -> Key: ...
 
-    async def stops(self, inside: Session) -> bool:
+    async def prevents_writes(self, inside: Session) -> bool:
         """True if the writes must not be applied, usually because an earlier attempt has applied them."""
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
@@ -222,7 +222,7 @@ class _Transaction:
         if inside.database.clock.monotonic_ms() >= self._current_until_ms:
             raise _OldDescription
         guarding = privileged_session(inside)
-        if self._guard is not None and await self._guard.stops(guarding):
+        if self._guard is not None and await self._guard.prevents_writes(guarding):
             return None
         results = await self._decide(inside)
         records: dict[Key, list[streams.Record]] = {}

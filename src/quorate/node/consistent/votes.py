@@ -72,7 +72,7 @@ class RegisterVotes:
         node.ports.tasks.add("migration", self._finish_migration, 0)
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
-        self._has_founded = False
+        self._is_founder = False
         self._seen_members: set[int] = set()
         self._forgotten: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
@@ -132,8 +132,8 @@ class RegisterVotes:
         self._seen_members.add(peer)
         if is_first and not state.empty and view.has_registers:
             self._may_be_new = False
-            if self._has_founded:
-                self._has_founded = False
+            if self._is_founder:
+                self._is_founder = False
                 try:
                     self._forget_all()
                 except StorageError as error:
@@ -212,7 +212,7 @@ class RegisterVotes:
         assert self._forgotten is not None, "this is asked while votes are forgotten"
         version = self._view.version
         if self._is_new() or not self._view.has_registers:
-            self._has_founded, self._may_be_new = self._is_new(), False
+            self._is_founder, self._may_be_new = self._is_new(), False
             self._save_forgotten(None)
         elif self._forgotten == _EVERY_VERSION:
             self._save_forgotten(version)

@@ -280,11 +280,11 @@ class PageCollector(Component):
         self._ports.count("records_not_repaired")
         log.error("pages of a stored collection are missing, and no other node has sent them (key %r)", key)
         unchanged = before is not None and before == self._storage.records.read(key, remember=False)
-        if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_holes(key):
+        if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_missing_pages(key):
             self._storage.commits.put(key, b"\0", False, no_waiter, None)
             self._storage.records.on_damaged(key)
 
-    async def _has_holes(self, key: bytes) -> bool:
+    async def _has_missing_pages(self, key: bytes) -> bool:
         """True if a page of this node's current record is missing, and not just a page of an older version."""
         before = self._storage.records.read(key, remember=False)
         waiting, count = [] if before is None else roots_in(before[2]), 0

@@ -34,7 +34,7 @@ class ColdPages:
         self._records = records
         self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
         """A hook that returns the members of a storage key that every write reads, to update indexes."""
-        cold_reads.referenced_rows = lambda key: self.on_paths(key, self.indexed_names(key))
+        cold_reads.referenced_rows = lambda key: self.cold_rows_on_paths(key, self.indexed_names(key))
 
     def warms(self, error: Exception, resume: Callable[[bool], None]) -> bool:
         """If cold pages may have caused `error`, read them, call `resume`, and return True."""
@@ -65,7 +65,7 @@ class ColdPages:
                 cold += self.requested_rows(key, [rows[0][1], rows[-1][1]], True)
         return cold
 
-    def on_paths(self, key: bytes, names: Sequence[bytes]) -> list[Row]:
+    def cold_rows_on_paths(self, key: bytes, names: Sequence[bytes]) -> list[Row]:
         """The next cold rows that a write of the members `names` needs. The key's record must be warm."""
         cold: list[Row] = []
         with suppress(StorageError):  # The write itself reports the failure.
@@ -73,10 +73,10 @@ class ColdPages:
             roots = [] if stored is None else roots_in(stored[2])
             cold += self.stored(key, roots)
             for root in roots if names else ():
-                cold += self.in_tree(self._store.of(key), root, names[:_NAMES_MAX])
+                cold += self.cold_rows_in_tree(self._store.of(key), root, names[:_NAMES_MAX])
         return cold
 
-    def in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
+    def cold_rows_in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
         """The next cold rows on the way from `root` to `keys`."""
         probing = self._store.of(pages.key, may_wait=True)
         probing.made = pages.made

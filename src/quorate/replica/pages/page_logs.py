@@ -58,7 +58,7 @@ class PageLogs:
             log.needed = dict.fromkeys(log.pages)
         self.number = last + 1
 
-    def wants(self, key: bytes) -> bool:
+    def should_log_write(self, key: bytes) -> bool:
         """Count a write that this node coordinates. Returns True if it should be logged."""
         writes = self._writes.get(key, 0)
         if writes or len(self._writes) < PAGED_KEYS_NOTED_MAX:

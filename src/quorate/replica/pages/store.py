@@ -96,7 +96,7 @@ class PageStore:
         self.logs = PageLogs(commits)
         self._on_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early_pushes: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
-        """Pages pushed by peers that arrived before the trees they build on. `take_early` retries them."""
+        """Pages pushed by peers that arrived before the trees they build on. `retry_early_pushes` retries them."""
         self.may_log: Callable[[bytes], bool] = lambda key: False
         """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
@@ -243,7 +243,7 @@ class PageStore:
         self.guards[key] = Guard(roots)
         self.logs.need(key, roots)
 
-    def _missing(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
+    def _missing_roots(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
         """The `roots` that are not stored. The others are protected as by `keeps`, usually without a disk read."""
         missing, known = [], self._last_roots.get(key)
         for root in roots:
@@ -264,7 +264,7 @@ class PageStore:
             del self._last_roots[key]
 
     def _require(self, key: bytes, roots: Iterable[bytes]) -> None:
-        missing = self._missing(key, roots)
+        missing = self._missing_roots(key, roots)
         if missing:
             raise PagesMissing(self.of(key), missing)
 
@@ -444,7 +444,7 @@ class PageStore:
         held = [root for roots, _ in self._holders(key).values() for root in roots]
         return [*self._staged[key][0], *held] if key in self._staged else held
 
-    def take_restored(self, key: bytes, encoded: bytes) -> None:
+    def store_restored_page(self, key: bytes, encoded: bytes) -> None:
         """Store a page from a backup, whose children must be stored. Raises `PagesMissing`, `msgspec.DecodeError`."""
         children, page = children_in(encoded), id_of(encoded)
         self._require(key, children)
@@ -495,7 +495,7 @@ class PageStore:
             has_patch = has_patch or bool(made.base)
         if size_bytes > PAGES_PUSHED_BYTES_MAX or not (has_patch or key in self.logs.by_key):
             return b""
-        entry = entry_of(ids, new) if self.logs.wants(key) else b""
+        entry = entry_of(ids, new) if self.logs.should_log_write(key) else b""
         return entry if len(entry) <= PAGE_ENTRY_BYTES_MAX else b""
 
     def _log(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
@@ -506,7 +506,7 @@ class PageStore:
     def store_pushed(self, push: PagesPush) -> None:
         """Store the pages that a peer has pushed. If this node lacks the trees that they build on, only cache them."""
         key, sources, entry = push.key, push.sources, push.entry
-        if self._missing(key, sources):
+        if self._missing_roots(key, sources):
             for encoded in push.pages:
                 self.remember(id_of(encoded), encoded)
             if entry:
@@ -520,7 +520,7 @@ class PageStore:
             if len(built) == entry[0]:
                 self.put_all(key, list(built), list(built.values()), sources)
 
-    def take_early(self, key: bytes) -> None:
+    def retry_early_pushes(self, key: bytes) -> None:
         """Retry the key's pushed pages that arrived before the trees they build on. Call it after fetching pages, or
         this node might never catch up with a busy key."""
         for _ in range(len(self._early_pushes)):

@@ -83,7 +83,7 @@ class DeduplicationStore:
     def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         return entries_in(self._commits.get_meta, key, operation)
 
-    def applied(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
+    def hide_stale_retries(self, key: bytes, record: Record, last_write_wins: bool) -> Record:
         """Return `record` with its stale retries hidden: those whose write was replaced, according to this node's
         entries."""
         if len(record.siblings) < 2:

@@ -96,7 +96,7 @@ class CollectionStamps:
             self._set(partition, (stamp, collected))
         self.observe_time(partitions, time_of(stamp))
 
-    def conclude(self, partitions: Iterable[int], stamp: int) -> None:
+    def record_all_confirmed(self, partitions: Iterable[int], stamp: int) -> None:
         """Record that all members have confirmed the collection `stamp`. From now on, any replica may remove the
         records that it covers."""
         for partition in partitions:

@@ -30,7 +30,7 @@ from quorate.base.limits import MIB
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_id
 from quorate.server.backups.writer import BackupFailed, Writer, backups_before
-from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, failing_as
+from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, raise_os_errors_as
 
 _DOWNLOADS_IN_FLIGHT: Final = 8
 _PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
@@ -110,7 +110,7 @@ class S3Archive:
         pool = ThreadPoolExecutor(_DOWNLOADS_IN_FLIGHT)
         try:
             downloads = [pool.submit(fetch, node, file) for node, part in backup.parts.items() for file in part.files]
-            with failing_as(CallerError, f"cannot write to {folder.parent}", advice):
+            with raise_os_errors_as(CallerError, f"cannot write to {folder.parent}", advice):
                 for download in as_completed(downloads):
                     download.result()
         finally:
@@ -169,7 +169,7 @@ class S3PartWriter(Writer[ObjectStore]):
                 return {one.name: one for one in files if sizes.get(_file_name(self.node, one)) == one.size_bytes}
         return {}
 
-    def _share(self, file: StoredFile) -> bool:
+    def _share_unchanged_file(self, file: StoredFile) -> bool:
         return True
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:

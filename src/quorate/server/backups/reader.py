@@ -105,7 +105,7 @@ class BackupReader:
 
     def records(self) -> Iterator[StoredRecord]:
         """Yield the storage key and record of each key in a live bucket epoch. The key has the bucket's plain name."""
-        resolves = cache(self._resolves)
+        resolves = cache(self._is_last_write_wins)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = []
         for node in self._snapshots:
@@ -188,7 +188,7 @@ class BackupReader:
     def _is_register(self, key: bytes) -> bool:
         return self._newest.properties(bucket_name(bucket_of_storage_key(key))).serialised
 
-    def _resolves(self, bucket: bytes) -> bool:
+    def _is_last_write_wins(self, bucket: bytes) -> bool:
         """True if `bucket` showed only the latest write, so that older concurrent values must not return as
         siblings."""
         return all(table.properties(bucket).conflicts != "siblings" for table in self._tables)

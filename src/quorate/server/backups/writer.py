@@ -83,7 +83,7 @@ class Writer(ABC, Generic[Target]):
         lower_thread_priority(NICENESS)
         try:
             shutil.rmtree(copy, ignore_errors=True)
-            self._free_space()
+            self._remove_unfinished_parts()
             copy_store(copy)  # This comes early, because transactions wait for it, and the target may be slow.
             earlier = self._prepare()
             try:
@@ -99,7 +99,7 @@ class Writer(ABC, Generic[Target]):
         finally:
             shutil.rmtree(copy, ignore_errors=True)
 
-    def _free_space(self) -> None:
+    def _remove_unfinished_parts(self) -> None:
         """Remove this node's unfinished parts, if the target may be on the disk where the store is copied."""
 
     @abstractmethod
@@ -107,7 +107,7 @@ class Writer(ABC, Generic[Target]):
         """Make the target ready for the new part. Return the files of this node's latest part, by name."""
 
     @abstractmethod
-    def _share(self, file: StoredFile) -> bool:
+    def _share_unchanged_file(self, file: StoredFile) -> bool:
         """Add an unchanged file of the latest part to this one. Return False if it must be copied after all."""
 
     @abstractmethod
@@ -143,7 +143,7 @@ class Writer(ABC, Generic[Target]):
         if known is not None and known.size_bytes == size:
             for piece in self._read_throttled(source):
                 digest.update(piece)
-            if digest.hexdigest() == known.checksum and self._share(known):
+            if digest.hexdigest() == known.checksum and self._share_unchanged_file(known):
                 self.progress.done_bytes += size
                 return known
             digest.reset()
@@ -178,7 +178,7 @@ class PartWriter(Writer[Path]):
     def _part(self) -> Path:
         return self.target / self.id / folder_of(self.node)
 
-    def _free_space(self) -> None:
+    def _remove_unfinished_parts(self) -> None:
         if (self._part / PART_NAME).exists():
             raise BackupFailed(f"{self._part} exists already. Start another backup")
         self._check_order(Folder(self.target))
@@ -213,7 +213,7 @@ class PartWriter(Writer[Path]):
             owners = ", ".join(entry.name for entry in mark.iterdir())
             raise BackupFailed(f"{self.target} is for backups of another cluster, {owners}. Choose another folder")
 
-    def _share(self, file: StoredFile) -> bool:
+    def _share_unchanged_file(self, file: StoredFile) -> bool:
         earlier = self._earlier_part / STORE_NAME / file.name
         try:
             if earlier.stat().st_size != file.size_bytes:

@@ -37,7 +37,7 @@ from quorate.metadata.plans.succession import hosts_of
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.metadata.secrets import ClusterSecret, newest
 from quorate.server.configuration import EngineName, NodeConfiguration, check_as_redis, decode_secret
-from quorate.server.directory.json_files import failing_as, read_as, write_document
+from quorate.server.directory.json_files import raise_os_errors_as, read_as, write_document
 
 SECRET_BYTES = 32
 _PRIVATE = 0o600
@@ -181,7 +181,7 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
 
 def write_cluster_file(path: Path, cluster: ClusterFile) -> None:
     """Replace the cluster file at `path` atomically. Raises `StartupError`, and then leaves the old file intact."""
-    with failing_as(StartupError, f"cannot write the cluster file {path}"):
+    with raise_os_errors_as(StartupError, f"cannot write the cluster file {path}"):
         path.parent.mkdir(parents=True, exist_ok=True)
         write_document(path, cluster, cluster.feature_level)
 

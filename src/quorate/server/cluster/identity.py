@@ -156,7 +156,7 @@ def given_cluster(configuration: NodeConfiguration) -> ClusterFile | None:
     return cluster
 
 
-def holds_nothing(path: Path) -> StartupError:
+def empty_directory_error(path: Path) -> StartupError:
     """Return the error for an empty data directory that was started without an option that explains it."""
     return StartupError(
         f"{path} holds no node. If it should, check that its volume is mounted. Otherwise add --new-cluster to start a "
@@ -240,7 +240,7 @@ def _identify_new_directory(
         kept = read_cluster_file(directory.cluster_path)
         made = kept is None
         if made and not (configuration.new_cluster or directory.made):
-            raise holds_nothing(directory.path)
+            raise empty_directory_error(directory.path)
         cluster = kept or make_cluster(
             configuration,
             [(configuration.name or NAME_DEFAULT, addresses_of_new(configuration, configuration.password)[1])],

@@ -57,7 +57,7 @@ from quorate.server.runtime.stopping import unless_stopped, watch_stop
 log = logging.getLogger("quorate.server")
 
 
-class Application(NamedTuple):
+class JoinApplication(NamedTuple):
     """Everything that a candidate needs to ask for membership."""
 
     candidacy: Candidacy
@@ -154,7 +154,7 @@ async def _clusters_at(
     return {address: answer for address, answer in zip(asked, answers, strict=True) if isinstance(answer, tuple)}
 
 
-def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Application:
+def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinApplication:
     """Determine the candidate's identity, and check that it could serve. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
     known = directory.candidate()
@@ -190,7 +190,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
         key=key,
         region=configuration.region,
     )
-    return Application(
+    return JoinApplication(
         candidacy,
         addresses=[address for address in configuration.join or configuration.peers if address != told["peer"]],
         listen=listen["peer"],
@@ -203,7 +203,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> Appli
 class Waiting:
     """One node waiting to join. It calls `emit(event, **fields)` after it has contacted all reachable members."""
 
-    def __init__(self, application: Application, emit: Callable[..., Any]) -> None:
+    def __init__(self, application: JoinApplication, emit: Callable[..., Any]) -> None:
         self._application = application
         self._emit = emit
         self._secret = decode_secret(application.settings.secret)
@@ -213,7 +213,7 @@ class Waiting:
         self._has_answer = False
         self._all_asked = False
         self._has_announced = False
-        self._returns = False
+        self._is_returning_member = False
         """True if the node is a member that has lost its disk, which needs no operator's approval."""
         self._all_present = False
         """True once every other founder has answered at least once."""
@@ -229,7 +229,7 @@ class Waiting:
         self._membership: NewMembership | None = None
         self._ask_tasks: dict[str, asyncio.Task[None]] = {}
         self._asked_up_to = 0
-        self._silent: set[str] = set()
+        self._silent_addresses: set[str] = set()
         """Addresses that did not answer the last question."""
         self._logged_problems: set[tuple[str, str]] = set()
 
@@ -280,7 +280,7 @@ class Waiting:
 
     async def _ask(self, address: str) -> None:
         asked_s = asyncio.get_running_loop().time()
-        self._silent.discard(address)
+        self._silent_addresses.discard(address)
         candidate = None
         try:
             application = self._application
@@ -293,7 +293,7 @@ class Waiting:
             else:
                 self._log_once(address, f"refused this node: {error}")
         except (OSError, PeerError, CallerError) as error:
-            self._silent.add(address)
+            self._silent_addresses.add(address)
             if isinstance(error, PeerError) and self._trusts_one_address:
                 self._fail(f"{address} is not a member's peer port: {error}")
             if self._founders is None or isinstance(error, PeerError):
@@ -307,7 +307,7 @@ class Waiting:
         finally:
             self._ask_tasks.pop(address, None)
             self._note_candidate(address, candidate, asked_s)
-            if self._all_asked and not self._ask_tasks and not self._has_announced and not self._returns:
+            if self._all_asked and not self._ask_tasks and not self._has_announced and not self._is_returning_member:
                 self._announce()
 
     @property
@@ -322,7 +322,7 @@ class Waiting:
             self._fail(f"{name} refuses this node: {reply.refused}")
             return
         try:
-            self._learn(reply.ring)
+            self._adopt_if_newer(reply.ring)
         except PeerError as error:
             self._log_once(name, f"sent an unusable ring: {error}")
             return
@@ -332,7 +332,7 @@ class Waiting:
                 "QUORATE_PASSWORD, or `password` in the file of --config, to the password of the other nodes"
             )
             return
-        self._returns = bool(reply.waits_for)
+        self._is_returning_member = bool(reply.waits_for)
         if reply.waits_for:
             self._log_once(name, f"cannot accept this node as member yet: {reply.waits_for}")
             self.doing = f"waiting for {name} to accept it: {reply.waits_for}"
@@ -382,7 +382,7 @@ class Waiting:
             else:
                 self._report(f"waiting for {first} to create the cluster: all nodes of --peers are running")
 
-    def _learn(self, value: RingValue) -> None:
+    def _adopt_if_newer(self, value: RingValue) -> None:
         """Adopt `value` if it is a newer ring. Raises `PeerError` if it is invalid, or belongs to another cluster."""
         fault = value_fault(value)
         if fault or value.cluster_id != self._cluster_id:
@@ -417,7 +417,7 @@ class Waiting:
     def _announce(self) -> None:
         self._has_announced = True
         candidacy = self._application.candidacy
-        up = [member for member in self._members if member.peer_address not in self._silent]
+        up = [member for member in self._members if member.peer_address not in self._silent_addresses]
         first = min(up or self._members, key=lambda member: member.number)
         text = f"`quorate join {shell_word(candidacy.name)} --node {first.client_address}`"
         down = common_names(self._members, [member.number for member in self._members if member not in up])

@@ -40,7 +40,7 @@ from quorate.adapters.storage.high_water_mark import high_water_mark_file
 from quorate.adapters.storage.shutdown_marker import refuse_newer_marker
 from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, FIRST_LEVEL
-from quorate.server.directory.json_files import failing_as, read_as, reason, write_document
+from quorate.server.directory.json_files import raise_os_errors_as, read_as, reason, write_document
 
 RETIRED_NAME = "retired.json"
 LOCK_WAIT_MS = 2_000
@@ -141,7 +141,7 @@ class DataDirectory:
             os.pwrite(lock, b"%d\n%b" % (os.getpid(), _CREATED_MARK if made else b""), 0)
             sync_file(lock)
             sync_directory(path)
-            close_to_others(path)
+            restrict_to_owner(path)
         except OSError as error:
             os.close(lock)
             raise _unusable(path, error) from None
@@ -291,7 +291,7 @@ def workers_on_host(path: Path) -> int:
 
 def write_host_file(path: Path, name: str, workers: int) -> None:
     """Write workers.json in `path`. Raises `StartupError` if the write fails."""
-    with failing_as(StartupError, f"cannot write {path / WORKERS_FILE}"):
+    with raise_os_errors_as(StartupError, f"cannot write {path / WORKERS_FILE}"):
         write_document(path / WORKERS_FILE, HostFile(name, workers))
 
 
@@ -300,7 +300,7 @@ def keep_private() -> None:
     os.umask(GROUP_AND_OTHER_BITS)
 
 
-def close_to_others(directory: Path) -> None:
+def restrict_to_owner(directory: Path) -> None:
     """Remove other users' access to the data directory, and log that if it already held data.
 
     Refusing the directory would fail in containers, where it often belongs to another user, and its group needs access.

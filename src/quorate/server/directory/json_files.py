@@ -84,7 +84,7 @@ def reason(error: OSError) -> str:
 
 
 @contextmanager
-def failing_as(kind: type[QuorateError], what: str, advice: str = "") -> Iterator[None]:
+def raise_os_errors_as(kind: type[QuorateError], what: str, advice: str = "") -> Iterator[None]:
     """Turn an `OSError` of the block into `kind`, with the message "`what`: its reason. `advice`"."""
     try:
         yield

@@ -25,7 +25,7 @@ from quorate.base.tasks import Tasks
 from quorate.net.address import split_address
 from quorate.server.addresses import is_loopback
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.directory.json_files import failing_as
+from quorate.server.directory.json_files import raise_os_errors_as
 from quorate.server.settings.reloading import ConfigurationReloader
 
 EXPIRES_SOON_S: Final = 7 * 86_400
@@ -126,7 +126,7 @@ def _names(leaf: x509.Certificate) -> tuple[str, ...]:
 
 
 def _bytes(path: Path, setting: str) -> bytes:
-    with failing_as(StartupError, f"cannot read {setting} {path}"):
+    with raise_os_errors_as(StartupError, f"cannot read {setting} {path}"):
         return path.read_bytes()
 
 

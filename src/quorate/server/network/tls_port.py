@@ -84,11 +84,11 @@ class TlsPort:
                 oldest = next(iter(self._arriving))
                 del self._arriving[oldest]
                 oldest.cancel()
-            task = self._loop.create_task(self._let_in(client))
+            task = self._loop.create_task(self._serve_client(client))
             self._arriving[task] = None
             task.add_done_callback(lambda done: self._arriving.pop(done, None))
 
-    async def _let_in(self, client: socket.socket) -> None:
+    async def _serve_client(self, client: socket.socket) -> None:
         """Serve a new client with or without TLS, depending on its first byte, or refuse it."""
         try:
             async with asyncio.timeout(CLIENT_HANDSHAKE_TIMEOUT_MS / 1000):

@@ -47,7 +47,7 @@ def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConf
 
 def _interface_for_members(configuration: NodeConfiguration) -> NodeConfiguration:
     hosts = [address for peer in configuration.join for address in _resolve_host(parse_address(peer, "join")[0])]
-    own = next(filter(None, map(_source, hosts)), "")
+    own = next(filter(None, map(_source_address, hosts)), "")
     return configuration if not own or is_loopback(own) else _with_default_listen(configuration, own, PEER_PORT, own)
 
 
@@ -119,10 +119,10 @@ def _resolve_host(host: str) -> list[str]:
 
 
 def _is_own(address: str) -> bool:
-    return is_loopback(address) or _source(address) == address
+    return is_loopback(address) or _source_address(address) == address
 
 
-def _source(address: str) -> str:
+def _source_address(address: str) -> str:
     """Return the local IP address from which this machine would reach `address`, or "" if there is no route."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:

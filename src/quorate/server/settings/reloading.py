@@ -22,7 +22,7 @@ from quorate.base.members import Member
 from quorate.interface.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 
-APPLIED: Final = (
+RELOADABLE: Final = (
     "clock_skew_max_ms",
     "http_hosts",
     "log_format",
@@ -57,7 +57,7 @@ class ConfigurationReloader:
         load: Callable[[], NodeConfiguration] | None,
     ) -> None:
         self._load = load
-        self._running = configuration
+        self._current_settings = configuration
         """The settings in effect."""
         self._file_settings = configuration
         """The settings in the file."""
@@ -79,11 +79,11 @@ class ConfigurationReloader:
         except StartupError as error:
             log.error("the configuration was not changed: %s", error)
             return
-        self._file_settings, before = wanted, self._running
+        self._file_settings, before = wanted, self._current_settings
         changed = [name for name in before.__struct_fields__ if getattr(before, name) != getattr(wanted, name)]
-        applied = [name for name in changed if name in APPLIED]
-        waiting = [name for name in changed if name not in APPLIED and name not in LABELS]
-        self._running = replace(before, **{name: getattr(wanted, name) for name in applied})
+        applied = [name for name in changed if name in RELOADABLE]
+        waiting = [name for name in changed if name not in RELOADABLE and name not in LABELS]
+        self._current_settings = replace(before, **{name: getattr(wanted, name) for name in applied})
         if applied:
             self._apply()
         text = "changed " + ", ".join(f"{name} to {getattr(wanted, name)}" for name in applied) if applied else ""
@@ -93,7 +93,7 @@ class ConfigurationReloader:
 
     def settings(self) -> dict[str, str]:
         """Return the current values of the settings that `set` can change."""
-        return {name: _as_text(getattr(self._running, name)) for name in APPLIED if name not in FILE_ONLY}
+        return {name: _as_text(getattr(self._current_settings, name)) for name in RELOADABLE if name not in FILE_ONLY}
 
     def set(self, changes: Mapping[str, str]) -> None:
         """Change settings of this process, until it ends or reads its file again. Raises `CallerError`."""
@@ -108,18 +108,18 @@ class ConfigurationReloader:
             for name, text in changes.items()
         }
         try:
-            wanted = msgspec.convert({**asdict(self._running), **values}, NodeConfiguration, strict=False)
+            wanted = msgspec.convert({**asdict(self._current_settings), **values}, NodeConfiguration, strict=False)
             check_configuration(wanted)
         except (msgspec.ValidationError, StartupError) as error:
             raise CallerError(str(error)) from None
-        self._running = wanted
+        self._current_settings = wanted
         self._apply()
         told = ", ".join(f"{name} to {getattr(wanted, name)}" for name in changes)
         log.info("a client changed %s, until this node restarts or reads its configuration again", told)
 
     def _apply(self) -> None:
         for apply in self.apply:
-            apply(self._running)
+            apply(self._current_settings)
 
     def check_labels(self) -> None:
         """Log the command to run if this node's host, zone, weight or region differs from its configuration."""

@@ -180,7 +180,7 @@ class ElementEvent:
         """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
         stay."""
         if self.rules.apart_since_ms and not self.found.lives and not self.cleared:
-            require_room_for_elements(self._expired(self._keeps_from()))
+            require_room_for_elements(self._expired(self._oldest_kept_time()))
 
     def element(self, name: bytes, value: StoredValue) -> Element:
         return Element(name, self.actor, self.counter, self.time, value)
@@ -198,7 +198,7 @@ class ElementEvent:
         record, found = self._record, self.found
         lives = string is not None or bool(elements) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
-        self.keeps_from = keeps_from = self._keeps_from()
+        self.keeps_from = keeps_from = self._oldest_kept_time()
         expired = self._expired(keeps_from)
         if (
             self.reset_names
@@ -294,7 +294,7 @@ class ElementEvent:
         lists."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
-    def _keeps_from(self) -> int:
+    def _oldest_kept_time(self) -> int:
         """The HLC time of the oldest write whose expired values stay in the record."""
         found = self.found
         if self.cleared or not self.merges:
@@ -337,7 +337,7 @@ class ElementEvent:
             return False
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
-    def _gap(self) -> tuple[int, int]:
+    def _dropped_range(self) -> tuple[int, int]:
         """The range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0). Epochs
         before it stay, because an unreachable replica may extend their TTL. Those after it stay, because a reachable
         one may."""
@@ -365,7 +365,7 @@ class ElementEvent:
     def _expired(self, keeps_from: int) -> Elements:
         if not self.found.expired:
             return ()
-        begin, end = self.gap = self._gap()
+        begin, end = self.gap = self._dropped_range()
         kept = [
             element
             for element in self.found.expired
@@ -379,8 +379,8 @@ class ElementEvent:
         """For each member that the event has assigned and that also exists in an expired epoch: a copy of its new
         value, with the time of the expired one.
 
-        Without the copy, the member would be missing if the current epoch is dropped (`_gap`) while another node
-        extends the expired epoch's TTL.
+        Without the copy, the member would be missing if the current epoch is dropped (`_dropped_range`) while another
+        node extends the expired epoch's TTL.
         """
         copies = []
         for name in sorted(self.reset_names):

@@ -108,7 +108,7 @@ def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> l
     return replies
 
 
-def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
+def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
     """Allow the writes `informed` and `second` to change a collection of type `kind` that a missed put has hidden
     behind a string.
 
@@ -116,8 +116,8 @@ def _reveal(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
     writes, which keep their replies.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
-    if has_context and informed.reveal(kind):
-        second.reveal(kind)
+    if has_context and informed.allow_hidden_type(kind):
+        second.allow_hidden_type(kind)
 
 
 class FirstEvent:
@@ -150,10 +150,10 @@ class FirstEvent:
         if rules.last_write_wins:
             before = resolve_last_write_wins(before)
         informed = ElementWrite(before, self.dot[0], self.time, self.now_ms, rules)
-        _reveal(requests[0][0].name[:1], informed, second)
+        _allow_hidden_type(requests[0][0].name[:1], informed, second)
         replies = replies_of(informed, requests)
         replaces = self._misses_values(before, requests)
-        overtaken = self._overtaken(second, requests)
+        overtaken = self._overwritten_names(second, requests)
         withdrawn = 0
         for place, changes in enumerate(requests):
             reply, first = replies[place], self.replies[place]
@@ -175,7 +175,7 @@ class FirstEvent:
                 if isinstance(reply, WrongType):
                     withdrawn += 1
                     for change in changes:
-                        second.take_back(change.name, self.dot)
+                        second.undo_event(change.name, self.dot)
         if requests[0] == DELETE:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
@@ -199,7 +199,7 @@ class FirstEvent:
     def _has_element(self, record: Record, name: bytes) -> bool:
         return any(element.dot == self.dot for element in elements_of(record.elements, name))
 
-    def _overtaken(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
+    def _overwritten_names(self, second: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> set[bytes]:
         """The names of the elements that the first event assigned, and a later write has replaced or removed. The
         second event must not assign them again."""
         found, names = second.event.found, {one.name for changes in requests for one in changes if one.action == ASSIGN}
@@ -256,7 +256,7 @@ class FirstEvent:
             return not elements_of_type(informed.event.found.elements, change.name[:1])
         return change.action == ADD
 
-    def _followers(self, change: Change, held: Sequence[Record]) -> list[Dot]:
+    def _later_events(self, change: Change, held: Sequence[Record]) -> list[Dot]:
         """The events in `held` whose coordinators had already received the first event."""
         dots: list[Dot] = []
         for record in held:
@@ -294,7 +294,7 @@ class FirstEvent:
         for place, change in enumerate(changes):
             if change.action == ADD or not (first[place] == ADDED if change.action == ASSIGN else first[place]):
                 continue
-            followers, events = self._followers(change, held), self._events(change, before)
+            followers, events = self._later_events(change, held), self._events(change, before)
             if events and all(dot in followers or self._precedes_rival(dot[0], time) for dot, time in events):
                 outcomes[place] = first[place]
         return tuple(outcomes)

@@ -134,7 +134,7 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Ru
         sketch = sketch.with_registers(registers, added.time)
     elif sketch.is_overdue(now_ms, kept_ms):
         sketch = sketch.without_log_until((now_ms - kept_ms) << LOGICAL_BITS).with_registers(registers, added.time)
-    elif raises or (lost_ms and not includes([last], registers)):
+    elif raises or (lost_ms and not includes_registers([last], registers)):
         sketch = sketch.with_registers(registers, added.time)
     else:
         return None
@@ -150,7 +150,7 @@ def union(elements: Sequence[Element], registers: bytes) -> bytes:
     )
 
 
-def includes(elements: Sequence[Element], registers: bytes) -> bool:
+def includes_registers(elements: Sequence[Element], registers: bytes) -> bool:
     """True if `registers` would raise no register of the union of these sketches."""
     before = value_of(elements)
     assert isinstance(before, bytes)

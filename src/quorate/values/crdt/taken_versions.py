@@ -49,7 +49,7 @@ def versions_removed(
         if change.action == REMOVE and outcome:
             yield from _versions_of(event, elements_of(event.found.elements, change.name))
         elif change.action == REMOVE_SEEN and isinstance(change.value, bytes):
-            yield from _moved_member(event, change.name, seen.decode(change.value))
+            yield from _moved_member_versions(event, change.name, seen.decode(change.value))
 
 
 class TakeTracker:
@@ -75,7 +75,7 @@ class TakeTracker:
         if not hands_out(changes):
             return Take(()), adopts(changes) and not changes[1].name
         if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
-            return self._moved_string(seen.decode(first.value))
+            return self._moved_string_versions(seen.decode(first.value))
         if first.action in (EXCHANGE, PATCH):
             read = with_shown(Context(self._clock, marks=tuple(observed_resets_for(self._sums))), self._strings)
             versions = seen.of_string(read, self._strings)
@@ -96,7 +96,7 @@ class TakeTracker:
         is_text = bool(latest) and number_of(latest[0].value) is None
         return (*map(_version_of_string, latest), *(() if is_text else self._shards))
 
-    def _moved_string(self, read: Context) -> tuple[Take, bool]:
+    def _moved_string_versions(self, read: Context) -> tuple[Take, bool]:
         """What a command such as RENAME takes from a string or counter, given the context that it has `read`. For a
         counter, the context does not list all versions, so they come from the record."""
         ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
@@ -129,7 +129,7 @@ def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[V
             )
 
 
-def _moved_member(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
+def _moved_member_versions(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
     """The versions of the member `name` that a move to another key takes: all it has `read`, even if gone by now."""
     yield from _versions_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]

@@ -151,12 +151,12 @@ class ElementWrite:
         self._revealed_type: bytes | None = None
         self._growth = (0, 0)
         """Upper bounds on the number of elements and bytes that the current request adds."""
-        self._room = (0, 0)
+        self._unmeasured_room = (0, 0)
         """How many elements and bytes can still be added without measuring the collection again, which is slow."""
         if size_bytes >= 0:
             count = len(self._elements)
             size_bytes += _ELEMENT_BYTES * count + self._other_sizes[1]
-            self._room = (self._limits[0] - count - self._other_sizes[0], self._limits[1] - size_bytes)
+            self._unmeasured_room = (self._limits[0] - count - self._other_sizes[0], self._limits[1] - size_bytes)
 
     @property
     def dot(self) -> tuple[Actor, int]:
@@ -213,7 +213,7 @@ class ElementWrite:
         event = self.event
         if not self.changed:
             return expiry_to_keep(self._record, event.now_ms)
-        if not self._siblings and not self._now():
+        if not self._siblings and not self._current_elements():
             return NOTHING_KEPT
         kept = event.kept if event.cleared else expiry_to_keep(self._record, event.now_ms)
         if event.sets_expiry:
@@ -230,7 +230,7 @@ class ElementWrite:
         if size > bytes_max:
             raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
         value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
-        since = self._since_for(value)
+        since = self._creation_time_after(value)
         self._clear_for_edit(size)
         self.event.since = since
         if content_type == read.NUMBER_TYPE and value != old:
@@ -238,15 +238,15 @@ class ElementWrite:
         self._write_string(value, content_type, blind=False)
         return size
 
-    def take_back(self, name: bytes, dot: tuple[Actor, int]) -> None:
+    def undo_event(self, name: bytes, dot: tuple[Actor, int]) -> None:
         """Remove what the event `dot` wrote under `name`."""
         self._written[name] = [element for element in self._versions_of(name) if element.dot != dot]
         self._visible_type = None
 
-    def reveal(self, kind: bytes) -> bool:
+    def allow_hidden_type(self, kind: bytes) -> bool:
         """Allow changes to elements of the type `kind`, although a concurrent write of another type hides them from
         readers. Returns True if there are such elements."""
-        elements = self._now()
+        elements = self._current_elements()
         is_hidden = (
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
         )
@@ -256,13 +256,13 @@ class ElementWrite:
 
     def _refuse_other_type(self, kind: bytes) -> None:
         if not self._visible_type:
-            self._visible_type = read.shown_type(self._siblings, self._now())
+            self._visible_type = read.shown_type(self._siblings, self._current_elements())
             if not self._visible_type:
                 self.event.begin_key_epoch()
         if self._visible_type and kind not in (self._visible_type, read.EXPIRY) and kind != self._revealed_type:
             raise WrongType(read.wrong_type(self._visible_type, kind))
 
-    def _now(self) -> Elements:
+    def _current_elements(self) -> Elements:
         """All elements, including the changes so far."""
         if not self._written:
             return self._elements
@@ -440,7 +440,7 @@ class ElementWrite:
             self._refuse_unread(change, elements)
             return False  # The check has passed. It is encoded as a `REMOVE`, so return False to skip the removal.
         if conditions & IF_KEY_PRESENT:
-            return bool(self._siblings) or read.has_names(self._now())
+            return bool(self._siblings) or read.has_names(self._current_elements())
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
             return False
         if elements and conditions & IF_SCORE_WITHIN:
@@ -472,7 +472,7 @@ class ElementWrite:
         number = self._sum(name, elements, amount)
         if name == read.COUNTER and not self.event.merges and self._string() is not None:
             self._write_string(text_of(number))
-        elif not self.event.merges and own is None and self._assigned_now(elements):
+        elif not self.event.merges and own is None and self._is_assigned_by_event(elements):
             self._written[name] = [self.event.element(name, text_of(number))]
         else:
             sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
@@ -488,7 +488,11 @@ class ElementWrite:
         score = _add_scores(before, amount)
         own = self._own_sum(elements)
         added = amount if own is None else amount + float(read.amount_in(own.value) or 0)
-        if isinf(score) or isinf(added) or (not self.event.merges and own is None and self._assigned_now(elements)):
+        if (
+            isinf(score)
+            or isinf(added)
+            or (not self.event.merges and own is None and self._is_assigned_by_event(elements))
+        ):
             self._reset(name, [self.event.element(name, read.score_of(score))])
         else:
             self._write_sum(name, elements, own, added)
@@ -528,7 +532,7 @@ class ElementWrite:
                 return element
         return None
 
-    def _assigned_now(self, elements: list[Element]) -> bool:
+    def _is_assigned_by_event(self, elements: list[Element]) -> bool:
         """True if this event has replaced all versions of the element."""
         return len(elements) == 1 and elements[0].dot == self.dot
 
@@ -554,7 +558,7 @@ class ElementWrite:
     def _raise(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
         assert isinstance(registers, bytes)
         event, counted = self.event, self._without_reset_sums(elements)
-        raises = not counted or not sketches.includes(counted, registers)
+        raises = not counted or not sketches.includes_registers(counted, registers)
         own = [element for element in counted if element.actor == self._actor]
         if event.merges and len(registers) == REGISTERS:
             after = sketches.add(own, event.element(name, registers), raises, event.now_ms, event.rules)
@@ -573,7 +577,7 @@ class ElementWrite:
         return int(raises)
 
     def _clear(self) -> int:
-        had = bool(self._siblings) or bool(self._now())
+        had = bool(self._siblings) or bool(self._current_elements())
         self._written = {}
         self._elements = ()
         self._siblings = []
@@ -601,19 +605,19 @@ class ElementWrite:
         assert isinstance(change.value, bytes)
         self.event.note_edit_of([])  # If the key was deleted, keep a late retry of that delete from undoing this write.
         spares = self._has_expired(read.COUNTER) or (bool(change.name) and self._keeps_expired())
-        if spares and len(self._now()) == len(self._versions_of(read.COUNTER)):
+        if spares and len(self._current_elements()) == len(self._versions_of(read.COUNTER)):
             self._remove_live_value(read.COUNTER)
             self.event.forget_expiry()
         elif change.name:
             self._clear_for_edit(len(change.value))
         else:
-            since = self._since_for(change.value)
+            since = self._creation_time_after(change.value)
             self._clear()
             self.event.since = since
         self._write_string(change.value, content_type_in(change), blind=not change.name)
         return strings[-1].value if strings else None
 
-    def _since_for(self, value: bytes) -> int:
+    def _creation_time_after(self, value: bytes) -> int:
         """The key's creation time (HLC) after `value` replaces its string. Increments from before that time do not
         count. So a number may keep the old creation time, and concurrent increments still add to it."""
         return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
@@ -621,7 +625,7 @@ class ElementWrite:
     def _clear_taken(self) -> None:
         """Remove the string or counter that GETDEL returns."""
         event, sums = self.event, self._versions_of(read.COUNTER)
-        if not event.merges or event.cleared or len(self._now()) > len(sums):
+        if not event.merges or event.cleared or len(self._current_elements()) > len(sums):
             self._clear()
         elif not self._siblings and not sums:
             return
@@ -653,7 +657,7 @@ class ElementWrite:
         self._written[name] = kept if self._without_reset_sums(kept) else []
         self._visible_type = None
         self.changed = True
-        is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._now())
+        is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._current_elements())
         if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
             self._clear()  # No expired value has to stay, so the key is deleted.
         return 1
@@ -718,18 +722,18 @@ class ElementWrite:
     def _refuse_growth(self) -> None:
         """Raise `CallerError` if the request grows the collection beyond its limits. Shrinking it is always allowed."""
         added, added_bytes = self._growth
-        self._room = (self._room[0] - added, self._room[1] - added_bytes)
-        if not added_bytes or min(self._room[0], self._room[1]) >= 0:
+        self._unmeasured_room = (self._unmeasured_room[0] - added, self._unmeasured_room[1] - added_bytes)
+        if not added_bytes or min(self._unmeasured_room[0], self._unmeasured_room[1]) >= 0:
             return
-        elements = self._now()
+        elements = self._current_elements()
         size_bytes = sum(map(len, map(_name, elements))) + _ELEMENT_BYTES * len(elements)
         if elements and elements[-1].name[:1] not in (read.SET, read.SORTED_SET):
             size_bytes += sum([len(element.value) for element in elements if isinstance(element.value, bytes)])
         count, (count_max, bytes_max) = len(elements), self._limits
         if not self.event.cleared:
             count, size_bytes = count + self._other_sizes[0], size_bytes + self._other_sizes[1]
-        self._room = (count_max - count, bytes_max - size_bytes)
-        if min(self._room) < 0:
+        self._unmeasured_room = (count_max - count, bytes_max - size_bytes)
+        if min(self._unmeasured_room) < 0:
             raise CallerError(
                 f"a collection can hold at most {count_max} members or {bytes_max} bytes, but this one would have "
                 f"{count} members and {size_bytes} bytes; use several keys"
@@ -739,4 +743,4 @@ class ElementWrite:
         """The record after the event; the original object if nothing has changed."""
         if not self.changed:
             return self._record
-        return self.event.result(self._string(), self._now(), self._last_counter)
+        return self.event.result(self._string(), self._current_elements(), self._last_counter)

@@ -108,7 +108,7 @@ class BucketSimulation:
             self._is_requesting = True
             self._request()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
-                self._round(number)
+                self._run_round(number)
             self._is_requesting = False
             self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted")
             self._check_single_keys()
@@ -134,7 +134,7 @@ class BucketSimulation:
 
     # The operator.
 
-    def _round(self, number: int) -> None:
+    def _run_round(self, number: int) -> None:
         model, rng = self._model, self._rng
         order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
         staged = self._load(number) if order == "load" else 0
@@ -152,7 +152,7 @@ class BucketSimulation:
         self._fault_context.trace_action(None, "operator", f"{order}: edition {edition}")
         self._request_change("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
         if self._returned_us < math.inf:
-            self._write_late(cut_off, number)
+            self._write_during_change(cut_off, number)
         version = self._entry().changed
         self._wait(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._returned_us, self.loop.now_us)
@@ -164,7 +164,7 @@ class BucketSimulation:
         self._single_keys.delete_other_buckets(number, self._wait)
         self._advance(rng.choice((100.0, 1_500.0)))
 
-    def _write_late(self, members: list[int], round_: int) -> None:
+    def _write_during_change(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
         self._single_keys.increment_while_isolated(members, BUCKET, round_)
         if members and self._rng.chance(0.5):

@@ -35,7 +35,7 @@ class FailingDisks:
         self._failures = 0
 
     def injectors(self) -> dict[str, Injector]:
-        return {DISK_FULL: self._full, DISK_ERROR: self._error, READ_ONLY: self._read_only}
+        return {DISK_FULL: self._fill_disk, DISK_ERROR: self._inject_errors, READ_ONLY: self._make_read_only}
 
     def heal(self, number: int) -> None:
         """Repair this machine's disk, and end a process that has seen it fail."""
@@ -52,7 +52,7 @@ class FailingDisks:
             return None
         return machine
 
-    def _full(self, fault: FaultInstance) -> str:
+    def _fill_disk(self, fault: FaultInstance) -> str:
         """Make a disk nearly full, completely full, or first one and then the other."""
         rng = fault.rng
         nearly, quite = rng.choice(((True, False), (False, True), (True, True)))
@@ -79,10 +79,10 @@ class FailingDisks:
         room = [f"{free:.1%}"] * nearly + ["nothing"] * quite
         return f"n{machine.number}, {', then '.join(room)} is free"
 
-    def _error(self, fault: FaultInstance) -> str:
+    def _inject_errors(self, fault: FaultInstance) -> str:
         return self._fail(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(BROKEN))
 
-    def _read_only(self, fault: FaultInstance) -> str:
+    def _make_read_only(self, fault: FaultInstance) -> str:
         return self._fail(fault, READ_ONLY_FILE_SYSTEM, WRITES)
 
     def _fail(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:

@@ -62,7 +62,7 @@ class HostFaults:
                 scene.history.unsynced_losses_us.append(cluster.loop.now_us)
             absence_ms = fault.rng.uniform(*(LONG_ABSENCE_MS if first_stays_off and not place else SHORT_ABSENCE_MS))
             scene.undo_later(absence_ms, partial(self._processes.start, victim))
-            self._lasts(absence_ms)
+            self._extend_outage(absence_ms)
         return f"{victims}" if victims else ""
 
     def _slow_host(self, fault: FaultInstance) -> str:
@@ -79,7 +79,7 @@ class HostFaults:
 
         for period in range(periods):
             self._fault_context.undo_later(period * period_ms, pause)
-        self._lasts(periods * period_ms)
+        self._extend_outage(periods * period_ms)
         return f"{workers}, {periods} times in {periods * period_ms:.0f} ms"
 
     def _lose_host(self, fault: FaultInstance) -> str:
@@ -112,5 +112,5 @@ class HostFaults:
             if machines[number].own.host == machines[victim].own.host
         ]
 
-    def _lasts(self, duration_ms: float) -> None:
+    def _extend_outage(self, duration_ms: float) -> None:
         self.ends_us = max(self.ends_us, self._cluster.loop.now_us + int(1000 * duration_ms))

@@ -24,7 +24,7 @@ class LinkFaults:
             "duplication": self._duplication,
             "reordering": self._reordering,
             "ring": self._ring,
-            "bridge": self._bridge,
+            "bridge": self._split_with_bridge,
             "flap": self._flap,
         }
         return {kind: self._unless_single_node(inject) for kind, inject in found.items()}
@@ -80,7 +80,7 @@ class LinkFaults:
         self._block([(circle[a], circle[b]) for a, b in apart], rng)
         return f"{circle}"
 
-    def _bridge(self, fault: FaultInstance) -> str:
+    def _split_with_bridge(self, fault: FaultInstance) -> str:
         """Split the cluster into two halves, except for one node that reaches both."""
         rng = fault.rng
         numbers = rng.sample(

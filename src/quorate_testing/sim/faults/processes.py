@@ -26,13 +26,13 @@ class ProcessFaults:
     def injectors(self) -> dict[str, Injector]:
         return {
             "kill": self._kill,
-            "power": self._power,
+            "power": self._cut_power,
             "crash loop": self._crash_loop,
             "restart": self._restart,
             "wipe": self._wipe,
             "homes": self._fail_replicas_of_key,
             "pause": self._pause,
-            ONE_DOWN: self._one_down,
+            ONE_DOWN: self._take_one_node_down,
         }
 
     def _restart_later(self, number: int, rng: SeededRng) -> None:
@@ -76,7 +76,7 @@ class ProcessFaults:
         self._restart_later(victim, rng)
         return f"n{victim}"
 
-    def _power(self, fault: FaultInstance) -> str:
+    def _cut_power(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._fault_context.victim(rng)
         if not victim:
@@ -185,7 +185,7 @@ class ProcessFaults:
         self._fault_context.cluster.network.process_paused(victim, until_us)
         return f"n{victim} until {until_us // 1000} ms"
 
-    def _one_down(self, fault: FaultInstance) -> str:
+    def _take_one_node_down(self, fault: FaultInstance) -> str:
         """Kill, stop or pause one node while all others are healthy. Clients must not notice (the availability
         check)."""
         rng = fault.rng

@@ -20,7 +20,7 @@ class RegionFaults:
         self._processes = processes
 
     def injectors(self) -> dict[str, Injector]:
-        return {REGION_CUT: self._cut, REGION_DOWN: self._down}
+        return {REGION_CUT: self._cut_off_region, REGION_DOWN: self._take_region_down}
 
     def _choose(self, fault: FaultInstance) -> tuple[str, list[int], list[int]]:
         """Return a random region, its members, and all other members."""
@@ -30,7 +30,7 @@ class RegionFaults:
         inside = [number for number, found in region_of.items() if found == region]
         return region, inside, [number for number in region_of if number not in inside]
 
-    def _cut(self, fault: FaultInstance) -> str:
+    def _cut_off_region(self, fault: FaultInstance) -> str:
         """Cut a region off from all others, in one direction or in both."""
         rng = fault.rng
         region, inside, others = self._choose(fault)
@@ -42,7 +42,7 @@ class RegionFaults:
         self._fault_context.block(pairs, for_ms)
         return f"{region}, {ways}, for {for_ms:.0f} ms"
 
-    def _down(self, fault: FaultInstance) -> str:
+    def _take_region_down(self, fault: FaultInstance) -> str:
         """Kill all members of a region at the same moment, or cut their power."""
         region, inside, others = self._choose(fault)
         how = fault.rng.choice(("power", "kill"))

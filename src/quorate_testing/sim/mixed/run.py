@@ -225,7 +225,7 @@ class MixedSimulation:
     def _round(self, number: int) -> None:
         rng = self._streams.stream("round", number)
         clients = self._clients
-        self._between_rounds(number)
+        self._act_between_rounds(number)
         clients.round = 5 * number - 1
         self._prepare_expiry(number)
         clients.round += 1
@@ -256,7 +256,7 @@ class MixedSimulation:
         """Give some keys a TTL that all replicas have stored, and that ends during the round."""
         if act := self._draw_action(f"e{number}", "expire", 0.35):
             for subject in self._subjects:
-                requests = self._traffic(subject, act.rng).about_to_expire()
+                requests = self._traffic_for(subject, act.rng).about_to_expire()
                 self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
             self._wait(lambda: not self._busy, "a request was never answered")
             self._settle()
@@ -274,7 +274,7 @@ class MixedSimulation:
             if bucket is None or subject.bucket is bucket:
                 subject.features.add(feature)
 
-    def _between_rounds(self, number: int) -> None:
+    def _act_between_rounds(self, number: int) -> None:
         if not self._lost_region and (act := self._draw_action(f"t{number}", "bucket ttl", 0.25)):
             bucket = act.rng.choice(self._buckets)
             bucket.ttl_s = self._ttl_s(act.rng)
@@ -366,7 +366,7 @@ class MixedSimulation:
         # Choose the minority side so that it has as few replicas of the first tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
         shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
-        self._expect([step for one in shoppers for step in one.before], numbers, rng)
+        self._send_and_expect([step for one in shoppers for step in one.before], numbers, rng)
         self.loop.run_until(self.loop.now_us + 1000 * BETWEEN_SKEWS_MS)
         for source, target in cluster.network.links:
             if (source in side) != (target in side):
@@ -375,18 +375,18 @@ class MixedSimulation:
             lambda: all(self._usable_peers(one) == set(side) - {one} for one in side),
             "a network partition was never detected",
         )
-        self._expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
+        self._send_and_expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
         self._links.heal()
         self._settle()
         self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BETWEEN_SKEWS_MS))
-        self._expect([step for one in shoppers for step in one.afterwards], numbers, rng)
+        self._send_and_expect([step for one in shoppers for step in one.afterwards], numbers, rng)
         self._reached_counts[CARTS] = len(shoppers)
 
     def _usable_peers(self, number: int) -> set[int]:
         node = self.cluster.machines[number].node
         return set(filter(node.peers.usable, node.view.other_numbers)) if node else set()
 
-    def _expect(self, steps: carts.Steps, numbers: list[int], rng: SeededRng) -> None:
+    def _send_and_expect(self, steps: carts.Steps, numbers: list[int], rng: SeededRng) -> None:
         """Send each command to any of these nodes, and compare its reply."""
         for words, expected in steps:
             replies = self._call(rng.choice(numbers), [words])
@@ -493,7 +493,7 @@ class MixedSimulation:
 
     # Clients.
 
-    def _traffic(self, subject: KeyUnderTest, rng: SeededRng) -> Traffic:
+    def _traffic_for(self, subject: KeyUnderTest, rng: SeededRng) -> Traffic:
         features = self._features - {"list"} if "conversion" in self._features else self._features
         types = [type for type in TYPES if type in self._features]
         usual = self._streams.stream("type", subject.tag).choice(types)
@@ -508,7 +508,7 @@ class MixedSimulation:
         self._fault_context.injected_names[name] = True
         rng, features = occurrence.rng, self._features
         decided = subject.bucket.conflicts == ("none",)
-        traffic = self._traffic(subject, rng)
+        traffic = self._traffic_for(subject, rng)
         if self._append_together(name, subject, traffic) or self._renew_during_put(name, subject, traffic):
             return
         count = 2 + rng.below(2) if "race" in features and rng.chance(0.6) else 1

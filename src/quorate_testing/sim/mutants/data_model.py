@@ -90,7 +90,7 @@ def logged_pages_are_not_stored(patches: Patches) -> None:
     *("set", "siblings", "expire", "race", "regions", "fault"),
 )
 def a_write_after_the_expiry_deletes_the_old_value(patches: Patches) -> None:
-    patches.replace(events.ElementEvent, "_keeps_from", lambda self: self.time)
+    patches.replace(events.ElementEvent, "_oldest_kept_time", lambda self: self.time)
 
 
 @mutant(

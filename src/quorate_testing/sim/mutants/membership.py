@@ -174,7 +174,7 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
 
 @mutant("A member that is no longer a replica keeps its records forever.", (Check.CONVERGENCE,), NO_OTHER_FAULTS, _WHY)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
-    patches.replace(Strays, "_drops", lambda self, key: False)
+    patches.replace(Strays, "_may_drop_record", lambda self, key: False)
 
 
 def _ignore_commit(argument: object, durable: bool) -> None:

@@ -107,7 +107,7 @@ class Network:
         for peer, connection in self._transports[member].connections.items():
             silent_us = self._silence_us(_pair(member, peer))
             if self._loop.now_us + silent_us < until_us:
-                self._loop.at(self._loop.now_us + silent_us, self._closer(connection, peer, member, True))
+                self._loop.at(self._loop.now_us + silent_us, self._close_callback(connection, peer, member, True))
 
     # Links.
 
@@ -310,10 +310,10 @@ class Network:
         pair = _pair(member, peer)
         link = self.links[member, peer]
         when_us = self._loop.now_us + self._silence_us(pair) if silently else link.arrival_us(self._loop.now_us)
-        self._loop.at(when_us, self._closer(connection, peer, member, False))
+        self._loop.at(when_us, self._close_callback(connection, peer, member, False))
         self._dial_later(pair)
 
-    def _closer(self, connection: Connection, member: int, peer: int, tell: bool) -> Callable[[], None]:
+    def _close_callback(self, connection: Connection, member: int, peer: int, tell: bool) -> Callable[[], None]:
         return lambda: self._close(connection, member, peer, tell)
 
     def _silence_us(self, pair: Pair) -> int:

@@ -97,7 +97,7 @@ class ElementClient:
         self.number = number
         self.rng = rng
         self.resting = False
-        self._place = place
+        self._client_index = place
         self._workload = workload
         self._history = history
         self._counter_totals = dict.fromkeys(COUNTERS, 0)
@@ -122,13 +122,15 @@ class ElementClient:
             change = self._change_of(COLLECTIONS[key])
         elif self._counter_totals[key] < INCREMENTS_MAX:
             self._counter_totals[key] += 1
-            change = Change(ADD, COUNTERS[key], 1_000**self._place)
+            change = Change(ADD, COUNTERS[key], 1_000**self._client_index)
         else:
             self.schedule_request()
             return
         storage_key = workload.cluster.locate(BUCKET_ELEMENTS, key)
         region = workload.region_of(self.number)
-        self._entry = ElementWriteEntry(storage_key, self._place, change, workload.cluster.loop.now_us, region=region)
+        self._entry = ElementWriteEntry(
+            storage_key, self._client_index, change, workload.cluster.loop.now_us, region=region
+        )
         self._history.by_key.setdefault(storage_key, []).append(self._entry)
         self._history.under_way[self.number] = storage_key
         if change.action == CLEAR and rng.chance(0.5):
@@ -143,7 +145,7 @@ class ElementClient:
         if self.rng.chance(0.4):
             return Change(REMOVE, name)
         self._assigned += 1
-        return Change(ASSIGN, name, b"%d of %d" % (self._assigned, self._place) if kind == HASH else None)
+        return Change(ASSIGN, name, b"%d of %d" % (self._assigned, self._client_index) if kind == HASH else None)
 
     def on_answer(
         self,

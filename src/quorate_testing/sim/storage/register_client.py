@@ -122,7 +122,7 @@ class RegisterClient:
         self._in_doubt = False
         """True if an earlier attempt may have taken effect."""
         self._key = b""
-        self._place = 0
+        self._operation_index = 0
 
     def schedule_request(self) -> None:
         self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
@@ -141,7 +141,7 @@ class RegisterClient:
         self._written += 1
         request, operation = self._random_request(self._key, now_us)
         storage_key = workload.locate(BUCKET_REGISTERS, self._key)
-        self._place = workload.registers.begin(storage_key, self._key, operation)
+        self._operation_index = workload.registers.begin(storage_key, self._key, operation)
         workload.send(self, workload.any_node(self.number, self.rng), request, None)
 
     def _random_request(self, key: bytes, now_us: int) -> tuple[GetRequest | PutRequest, Operation]:
@@ -188,23 +188,23 @@ class RegisterClient:
     ) -> None:
         workload = self._workload
         history = workload.registers.by_key[workload.locate(BUCKET_REGISTERS, self._key)]
-        operation = history[self._place]
+        operation = history[self._operation_index]
         now_us = workload.now_us
         if isinstance(result, GetResult):
             workload.count("register read")
             value = self._previous_value(result)
-            history[self._place] = replace(operation, value=value, completed_us=now_us, outcome=OK)
+            history[self._operation_index] = replace(operation, value=value, completed_us=now_us, outcome=OK)
         elif isinstance(request, GetRequest):
             workload.count("register not read")
         elif isinstance(result, PutResult):
             workload.count("register written" if result.done else "register condition not met")
-            history[self._place] = self._with_result(operation, result, now_us)
+            history[self._operation_index] = self._with_result(operation, result, now_us)
             if not result.done:
                 assert result.before is not None and isinstance(request, PutRequest), "a refusal tells what there was"
                 value = self._previous_value(result.before)
-                history.append(replace(history[self._place], kind=READ, value=value, outcome=OK))
+                history.append(replace(history[self._operation_index], kind=READ, value=value, outcome=OK))
                 if _condition_holds(request.condition, operation.expected, value):
-                    history.append(_as_failed_condition(history[self._place]))
+                    history.append(_as_failed_condition(history[self._operation_index]))
         else:
             assert isinstance(request, PutRequest)
             self._on_failure(request, result, history)
@@ -250,7 +250,9 @@ class RegisterClient:
             return
         if not self._in_doubt:
             now_us = workload.now_us
-            history[self._place] = replace(history[self._place], completed_us=now_us, outcome=FAILED)
+            history[self._operation_index] = replace(
+                history[self._operation_index], completed_us=now_us, outcome=FAILED
+            )
         self.schedule_request()
 
 

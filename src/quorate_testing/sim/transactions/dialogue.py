@@ -92,11 +92,11 @@ class Table:
 
     def command(self, *words: str) -> Dialogue[Answer]:
         (reply,) = yield [words]
-        return self._answer("command", [words], reply)
+        return self._to_answer("command", [words], reply)
 
     def pipeline(self, commands: Sequence[Words]) -> Dialogue[list[Answer]]:
         replies = yield commands
-        return [self._answer("pipelined", [words], reply) for words, reply in zip(commands, replies, strict=True)]
+        return [self._to_answer("pipelined", [words], reply) for words, reply in zip(commands, replies, strict=True)]
 
     def multi(self, commands: Sequence[Words]) -> Dialogue[Answer]:
         """Run commands in `MULTI`. The outcome is also `FAILED` if a watched key has changed."""
@@ -106,11 +106,11 @@ class Table:
         if isinstance(reply, list) and any(isinstance(one, hiredis.ReplyError) for one in reply):
             self.report_violation("reply", f"a transaction was only partly applied: {commands} → {reply}")
             return Answer(UNKNOWN)
-        return self._answer("multi", commands, reply)
+        return self._to_answer("multi", commands, reply)
 
     def script(self, source: str, keys: Sequence[str], *arguments: str) -> Dialogue[Answer]:
         (reply,) = yield [("EVAL", source, str(len(keys)), *keys, *arguments)]
-        return self._answer("script", [keys, arguments], reply)
+        return self._to_answer("script", [keys, arguments], reply)
 
     def atomically(self, commands: Sequence[Words], rng: SeededRng) -> Dialogue[Answer]:
         """Run commands that have one key each, with `MULTI` or in a script."""
@@ -120,7 +120,7 @@ class Table:
         lines = [" ".join([name, str(keys.index(key) + 1), *rest]) for name, key, *rest in commands]
         return (yield from self.script(rng.choice((SCRIPT, PUBLISHING_SCRIPT)), keys, *lines))
 
-    def _answer(self, kind: str, request: object, reply: Any) -> Answer:
+    def _to_answer(self, kind: str, request: object, reply: Any) -> Answer:
         if not isinstance(reply, hiredis.ReplyError):
             return self._count_answer(kind, Answer(OK, reply))
         code = str(reply).split()[0]

@@ -36,9 +36,9 @@ class Jobs:
         return (yield from self._table.command("HSET", self._data, "none", "1")).ok
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
-        return self._produce() if rng.chance(0.3) else self._run_worker(rng.choice(("0.05", "0.5")))
+        return self._run_producer() if rng.chance(0.3) else self._run_worker(rng.choice(("0.05", "0.5")))
 
-    def _produce(self) -> Dialogue[None]:
+    def _run_producer(self) -> Dialogue[None]:
         table = self._table
         names, began_us = [f"job{next(table.numbers)}" for _ in range(JOBS_PER_PIPELINE)], table.now_us()
         commands: list[Words] = []

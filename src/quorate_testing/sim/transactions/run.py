@@ -119,9 +119,9 @@ class TransactionSimulation(Phases[Load]):
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
         self._check_leftovers()
         if self._has_feature(FORCE):
-            self._lose_all_but_one()
+            self._lose_all_but_one_member()
 
-    def _lose_all_but_one(self) -> None:
+    def _lose_all_but_one_member(self) -> None:
         """Let one member miss the first transaction of new buckets and receive only some of its effects. Then lose
         all other members.
         """

@@ -18,7 +18,7 @@ def collect(stamp: int, *stores: CollectionStamps) -> None:
         assert store.may_confirm((0,), stamp)
         store.confirm((0,), stamp)
     for store in stores:
-        store.conclude((0,), stamp)
+        store.record_all_confirmed((0,), stamp)
 
 
 def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:

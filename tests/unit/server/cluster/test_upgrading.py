@@ -54,7 +54,7 @@ from quorate.server.cluster.upgrading import levels_at
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, write_document
-from quorate.server.doctor import examine
+from quorate.server.doctor import run_checks
 from quorate.server.process import run_node
 from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
@@ -316,7 +316,7 @@ def test_earlier_releases_are_barred_until_the_migration_is_complete(tmp_path, l
     path = directory_at(tmp_path, level)
     before = read_cluster_file(path / "cluster.json")
     assert (before.feature_level, before.new, before.conflicts) == (MIGRATING_LEVEL, True, "lww")
-    assert "migrates" in next(examine(NodeConfiguration(data=str(path)))).text
+    assert "migrates" in next(run_checks(NodeConfiguration(data=str(path)))).text
     directory = DataDirectory.open_read_only(path)[0]
     upgrading.upgrade_directory(NodeConfiguration(data=str(path)), directory)
     directory.require_level(MIGRATING_LEVEL)
@@ -384,7 +384,7 @@ def test_every_command_refuses_newer_data_and_leaves_it_untouched(tmp_path, what
                 command()
     finally:
         os.umask(umask)
-    assert next(examine(configuration))[1] == "problem"
+    assert next(run_checks(configuration))[1] == "problem"
     assert files_of(tmp_path) == before
 
 

@@ -101,7 +101,7 @@ def test_a_nodes_addresses_are_derived_from_its_list_entry(
 
 
 def test_a_new_node_uses_the_address_from_which_it_reaches_the_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.server.settings.own_addresses._source", {"198.51.100.2": "198.51.100.9"}.get)
+    monkeypatch.setattr("quorate.server.settings.own_addresses._source_address", {"198.51.100.2": "198.51.100.9"}.get)
     settings = NodeConfiguration(join=["unknown:7601", "db2:7601"])
     settled = settle_addresses(settings, is_new=True)
     assert (settled.peer_listen, settled.client_listen) == ("198.51.100.9:7601", "198.51.100.9:7401")

@@ -44,7 +44,7 @@ from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
 from quorate.client.wire.credentials import login_arguments
 from quorate.server.addresses import parse_address
-from quorate.server.directory.json_files import failing_as, write_document
+from quorate.server.directory.json_files import raise_os_errors_as, write_document
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""
@@ -159,7 +159,7 @@ def _target(settings: Settings, database: int) -> Server:
 
 
 def _report(path: Path) -> IO[str]:
-    with failing_as(CallerError, f"cannot write {path}", "Choose another file with --rejects"):
+    with raise_os_errors_as(CallerError, f"cannot write {path}", "Choose another file with --rejects"):
         path.touch(mode=0o600)
         return path.open("w", encoding="utf-8")
 

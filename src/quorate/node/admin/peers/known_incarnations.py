@@ -316,7 +316,7 @@ class Incarnations(Component):
         self._last.age_ms = -1
         self._rings.forget()
         try:
-            self._storage.completions.distrust()
+            self._storage.completions.assume_records_lost()
             if self._ports.options.anti_entropy_interval_ms > 0:
                 self._bootstrap.begin()
         except StorageError as error:

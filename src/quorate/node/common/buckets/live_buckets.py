@@ -93,7 +93,7 @@ class LiveBuckets(Component):
         if not _needs_live(request):
             return request, reply
         if table.closed and table.is_closed(request.bucket):
-            self._when_open(request, reply, remaining_ms)
+            self._when_reopened(request, reply, remaining_ms)
             return None
         if not table.is_retired(request.bucket):
             return self.with_own_context(request), reply
@@ -108,7 +108,7 @@ class LiveBuckets(Component):
             reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
         return self.with_own_context(live), reply
 
-    def _when_open(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+    def _when_reopened(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
         """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
         and steps of transactions fail immediately instead."""
 

@@ -89,7 +89,7 @@ async def _precompute(
         await pause(ports, 0)
         while pages.upcoming:
             await node.storage.cold_reads.warmed(
-                partial(node.storage.cold_pages.in_tree, pages, *pages.upcoming.popitem())
+                partial(node.storage.cold_pages.cold_rows_in_tree, pages, *pages.upcoming.popitem())
             )
     pages.incremental = incremental
     return None

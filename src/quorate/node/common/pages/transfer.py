@@ -181,7 +181,7 @@ class PageTransfer(Component):
                 return False
             try:
                 if not self._read_only_mode.reason:
-                    self._store.take_early(key)
+                    self._store.retry_early_pushes(key)
             except StorageError:
                 # Safe to ignore: the next message about the key fetches any pages that are missing.
                 self._ports.count("records_not_repaired")
@@ -262,7 +262,7 @@ class PageTransfer(Component):
         missing.
         """
         try:
-            wanted = [*ids, *_neighbours(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
+            wanted = [*ids, *_neighbour_pages(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
             await Wait[bool](partial(self._storage.cold_pages.warm, pages, wanted))
             return pages.find(ids[0]) is not None
         except StorageError:
@@ -275,7 +275,7 @@ class PageTransfer(Component):
         sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _MISSES_BEFORE_PREFETCH
-        wanted = [*ids, *_neighbours(pages, ids, _MISSES_BEFORE_PREFETCH)]
+        wanted = [*ids, *_neighbour_pages(pages, ids, _MISSES_BEFORE_PREFETCH)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
             batch = wanted[:PAGES_ASKED_MAX]
             found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
@@ -294,7 +294,7 @@ class PageTransfer(Component):
         return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _PAGES_REMOVED
 
 
-def _neighbours(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:
+def _neighbour_pages(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:
     """Further missing pages to prefetch. A Lua script restarts at each missing page, so single fetches are slow."""
     if pages.misses <= patience:
         return []

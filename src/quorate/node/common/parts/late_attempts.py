@@ -78,11 +78,11 @@ class LateAttempts:
         self._storage = storage
         self._answers_by_key: dict[bytes, tuple[Question, set[int]]] = {}
         """For each storage key, the last question about it and the members that have answered."""
-        self._has_new_keys = self._was_clear = False
+        self._has_new_keys = self._had_no_backlog = False
         self._missing_at_pass: list[int] = []
         self._skipped_passes = 0
         self._settle_task = ports.tasks.add("late-retries", self._settle_if_due)
-        ports.tasks.add("deduplication-cleanup", self._collect_if_clear, _COLLECT_INTERVAL_MS)
+        ports.tasks.add("deduplication-cleanup", self._collect_if_no_backlog, _COLLECT_INTERVAL_MS)
         self._lacks_answers = False
         """True if the last pass left keys for which some members have not answered."""
         storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
@@ -142,7 +142,7 @@ class LateAttempts:
         is_complete = await self.ask(question, _BACKGROUND_MS)
         if self._ports.tasks.stopped:
             return record, False
-        record = self._storage.deduplication.applied(key, record, self._view.bucket_of(key).last_write_wins)
+        record = self._storage.deduplication.hide_stale_retries(key, record, self._view.bucket_of(key).last_write_wins)
         left = question_about(key, record).operations
         return record, not left or (is_complete and set(left) <= set(question.operations))
 
@@ -212,7 +212,7 @@ class LateAttempts:
         bucket, latest = view.bucket_of(key), storage.records.previous(key)[0]
         if latest is None or latest.siblings != record.siblings:
             self._has_new_keys = True
-        elif (shown := storage.deduplication.applied(key, latest, bucket.last_write_wins)) is not latest:
+        elif (shown := storage.deduplication.hide_stale_retries(key, latest, bucket.last_write_wins)) is not latest:
             storage.merge(key, encode_record(shown), bucket, no_waiter, None)
             self._has_new_keys = True
         elif is_complete:
@@ -224,17 +224,17 @@ class LateAttempts:
 
     # The background task that removes old entries.
 
-    async def _collect_if_clear(self) -> float | None:
+    async def _collect_if_no_backlog(self) -> float | None:
         if not self._may_write():
             return None
-        was_clear, self._was_clear = self._was_clear, False
-        if not self._storage.deduplication.is_empty() and await self._all_are_clear():
+        was_clear, self._had_no_backlog = self._had_no_backlog, False
+        if not self._storage.deduplication.is_empty() and await self._no_member_has_backlog():
             if was_clear:
                 await self._collect()
-            self._was_clear = True
+            self._had_no_backlog = True
         return _COLLECT_INTERVAL_MS
 
-    async def _all_are_clear(self) -> bool:
+    async def _no_member_has_backlog(self) -> bool:
         members = self._view.other_numbers
         if self._has_backlog():
             return False

@@ -92,7 +92,7 @@ class ExtendedGet(GetOperation):
         if bucket.shows_one:
             record = storage.values.resolved(record)
         try:
-            shown = storage.deduplication.applied(self.key, record, bucket.last_write_wins)
+            shown = storage.deduplication.hide_stale_retries(self.key, record, bucket.last_write_wins)
         except StorageError:
             return record  # `_checks_retries` can still ask the other members.
         if shown is not record:

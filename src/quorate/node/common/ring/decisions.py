@@ -196,7 +196,7 @@ class RingDecisions(Component):
             return
         attempt = self._start_attempt(request)
         self._rings.make_durable(
-            held, lambda proposer: self._begun(attempt, proposer), lambda: self._disk_failed(request)
+            held, lambda proposer: self._on_attempt_begun(attempt, proposer), lambda: self._disk_failed(request)
         )
 
     def _start_attempt(self, request: _Request) -> int:
@@ -243,7 +243,7 @@ class RingDecisions(Component):
             )
         return Failure("unavailable", f"{cause}; use --node with another node")
 
-    def _begun(self, attempt: int, proposer: Proposer) -> None:
+    def _on_attempt_begun(self, attempt: int, proposer: Proposer) -> None:
         if attempt == self._attempt and self._current is not None:
             self._proposer = proposer
             self._send(proposer.start())
@@ -258,7 +258,7 @@ class RingDecisions(Component):
             else:
                 self.vote(member, message)
         if proposer is not None and proposer is self._proposer and proposer.outcome is not None:
-            self._ended(proposer.outcome)
+            self._on_attempt_ended(proposer.outcome)
 
     def on_reply(self, member: int, reply: Reply) -> None:
         proposer = self._proposer
@@ -278,7 +278,7 @@ class RingDecisions(Component):
             proposer.on_timeout()
             self._send([])
 
-    def _ended(self, outcome: Outcome) -> None:
+    def _on_attempt_ended(self, outcome: Outcome) -> None:
         request = self._current
         assert request is not None
         self._proposer = None
@@ -286,7 +286,7 @@ class RingDecisions(Component):
         ring = outcome.ring
         if ring is None:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
-                self._finish(self._stuck(outcome.abstaining))
+                self._finish(self._stuck_failure(outcome.abstaining))
             else:
                 request.highest = max(outcome.highest, request.highest)
                 self._retry(request)
@@ -333,7 +333,7 @@ class RingDecisions(Component):
         text = "fewer than a majority of the members answered in time, so the change may or may not take effect"
         return Failure("unknown", text)
 
-    def _stuck(self, abstaining: Sequence[int]) -> Failure:
+    def _stuck_failure(self, abstaining: Sequence[int]) -> Failure:
         """Return an error with advice for a change that is blocked because the `abstaining` voters lost their Paxos
         state."""
         away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]

@@ -76,7 +76,7 @@ class Recovery:
 
         async def resolve() -> bool:
             for commit_record in commit_records:
-                verdict = await self._verdict_on(key, commit_record)
+                verdict = await self._outcome_of_intent(key, commit_record)
                 if verdict is None:
                     return False
                 if not await send_to_all(self._node, commit_record.keys, _resolution(commit_record, verdict)):
@@ -155,7 +155,7 @@ class Recovery:
                 self._final_verdicts[intent.transaction] = verdict
         return verdict
 
-    async def _verdict_on(self, key: bytes, commit_record: CommitRecord) -> int | None:
+    async def _outcome_of_intent(self, key: bytes, commit_record: CommitRecord) -> int | None:
         """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
         return await self._verdict(Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
 
@@ -212,7 +212,7 @@ class Recovery:
 
     async def _remove_commit_record(self, key: bytes, commit_record: CommitRecord) -> bool:
         """Apply the intents that a commit record lists, and then remove the record."""
-        verdict = await self._verdict_on(key, commit_record)
+        verdict = await self._outcome_of_intent(key, commit_record)
         if verdict != COMMITTED:
             return verdict is not None
         if not await send_to_all(self._node, commit_record.keys, Step(APPLY, commit_record.transaction)):

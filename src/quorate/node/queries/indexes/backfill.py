@@ -56,9 +56,9 @@ class Backfill(Component):
 
     async def _run_round(self) -> float | None:
         self._needs_another_round = False
-        return None if await self._round() else RETRY_MS
+        return None if await self._backfill_round() else RETRY_MS
 
-    async def _round(self) -> bool:
+    async def _backfill_round(self) -> bool:
         """Advance all builds in turn, so that a large bucket does not delay a small one. False means retry later."""
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:

@@ -314,7 +314,7 @@ class RestoreService(Component):
         for bucket, key, encoded in records:
             if is_page(encoded):
                 partition = self._view.ring.partition_of_slot(slot_of_name(canonical_name(bucket, key)))
-                pages.take_restored(storage_key(partition, bucket, key), encoded)
+                pages.store_restored_page(storage_key(partition, bucket, key), encoded)
         for write in writes:
             if write.is_paged:
                 pages.require(write.key, write.record)

@@ -43,7 +43,14 @@ from quorate.net.waits import Wait, admission, pause, run, wait_ignoring_errors
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.rules import after_collection, collectable
-from quorate.node.upkeep.tombstones.waiting_proofs import Batch, Entry, Proof, Terms, WaitingProofs, partitions_of
+from quorate.node.upkeep.tombstones.waiting_proofs import (
+    Batch,
+    Entry,
+    Proof,
+    RemovalTerms,
+    WaitingProofs,
+    partitions_of,
+)
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.record_cache import Stored
@@ -165,7 +172,7 @@ class TombstoneCollector(Component):
         # `whole` means that the records can be removed entirely. That may no longer hold if the clock, and so the
         # horizon, was set back after the sweep checked them.
         whole = batch.whole and batch.horizon_ms <= horizon_ms
-        terms = Terms(self._view.version, horizon_ms, stamp, whole)
+        terms = RemovalTerms(self._view.version, horizon_ms, stamp, whole)
         try:
             proven = await self._confirmed_by_all(batch.entries, terms, again=False)
         except StorageError as error:
@@ -187,7 +194,7 @@ class TombstoneCollector(Component):
             stamp += 1
         return stamp
 
-    async def _confirmed_by_all(self, entries: list[Entry], terms: Terms, again: bool) -> list[Entry]:
+    async def _confirmed_by_all(self, entries: list[Entry], terms: RemovalTerms, again: bool) -> list[Entry]:
         """The `entries` that every member has confirmed, including this one. Raises `StorageError`."""
         await self._warm(entries)
         others, version = self._other_members(), terms.ring_version
@@ -302,7 +309,7 @@ class TombstoneCollector(Component):
             return CollectReply(message.id, Status.NOT_READY, [], stamps.latest_ms(partitions))
         places = self._confirmable(message.entries, message.horizon_ms, message.whole)
         if places and message.again:
-            stamps.conclude(partitions, stamp)
+            stamps.record_all_confirmed(partitions, stamp)
         elif places:
             stamps.confirm(partitions, stamp)
             self._remember(member, stamp, now_ms)

@@ -99,7 +99,7 @@ class MissedCollections(Component):
         """Take all partitions out of service if the new ring shows that this store may have missed a change of
         `conflicts`, or the ring forgetting a deleted bucket."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
-        converted = _leaves_none(before, self._properties) and self._may_be_older()
+        converted = _leaves_conflicts_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version
         holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_replica)
         freed = holds_any and version < (self._view.bucket_epochs.freed or 0)
@@ -224,7 +224,7 @@ class MissedCollections(Component):
         streamer, replicas = self._streamer, list(self._storage.hints.by_replica)
         for scan in [streamer.records([range_of(prefix)]), *(streamer.hints(one, prefix) for one in replicas)]:
             async for chunk in scan:
-                if not await self._remove_unheld(partition, list(filter(self._is_old, chunk.copies))):
+                if not await self._remove_if_peers_lack(partition, list(filter(self._is_old, chunk.copies))):
                     return False
         return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
 
@@ -251,7 +251,7 @@ class MissedCollections(Component):
         )
         return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
 
-    async def _remove_unheld(self, partition: int, old: list[Copy]) -> bool:
+    async def _remove_if_peers_lack(self, partition: int, old: list[Copy]) -> bool:
         """Remove the `old` copies that no other replica holds exactly. False if no replica can answer now."""
         version = self._view.version
         groups: dict[tuple[int, ...], list[Copy]] = {}
@@ -289,7 +289,7 @@ class MissedCollections(Component):
         return frozenset(range(len(entries)))
 
 
-def _leaves_none(before: Mapping[bytes, BucketProperties], after: Mapping[bytes, BucketProperties]) -> bool:
+def _leaves_conflicts_none(before: Mapping[bytes, BucketProperties], after: Mapping[bytes, BucketProperties]) -> bool:
     return any(
         before.get(name, before[DEFAULTS]).conflicts == "none" != after.get(name, after[DEFAULTS]).conflicts
         for name in {*before, *after}

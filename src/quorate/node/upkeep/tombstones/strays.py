@@ -67,7 +67,7 @@ class Strays(Component):
 
     async def clear(self, chunk: Chunk) -> None:
         """Hand over the strays in `chunk`. Raises `StorageError`."""
-        for key in filter(self._drops, chunk.damaged):
+        for key in filter(self._may_drop_record, chunk.damaged):
             # This node no longer replicates the key, so anti-entropy would never repair the damaged record.
             self._storage.records.remove_damaged(key)
         version = self._view.version
@@ -89,9 +89,9 @@ class Strays(Component):
             self._storage.withheld.note(key)
             return False
         self._partitions_with_strays.add(key[0] << 8 | key[1])
-        return self._drops(key)
+        return self._may_drop_record(key)
 
-    def _drops(self, key: bytes) -> bool:
+    def _may_drop_record(self, key: bytes) -> bool:
         """True if this node may remove its record of `key`: it is not a replica, and no ring change is running."""
         view = self._view
         if not view.serves or view.ring.transition is not None or key[0] << 8 | key[1] in self._bootstrap.held_back:
@@ -169,7 +169,9 @@ class Strays(Component):
             is_exact = self._view.version == version and trees.ready(partition, scheme)
             if not is_exact or trees.root(partition, scheme) != root:
                 return
-            self._remove([one for one in copies if self._drops(one.key) and not trees.counts_as_absent(one.key)])
+            self._remove(
+                [one for one in copies if self._may_drop_record(one.key) and not trees.counts_as_absent(one.key)]
+            )
             root = trees.root(partition, scheme)
 
     def _remove(self, current: list[Copy]) -> None:

@@ -36,7 +36,7 @@ class Batch:
         self.size_bytes = 0
 
 
-class Terms(msgspec.Struct, frozen=True, gc=False):
+class RemovalTerms(msgspec.Struct, frozen=True, gc=False):
     """The parameters of one batch's removal. They are the same in both rounds of confirmation and in the final
     `Collect` message."""
 
@@ -49,7 +49,7 @@ class Terms(msgspec.Struct, frozen=True, gc=False):
 class Proof:
     """A batch that all members have confirmed once. They are asked again at `due_ms` on the monotonic clock."""
 
-    def __init__(self, terms: Terms, entries: list[Entry], overdue: int, due_ms: float) -> None:
+    def __init__(self, terms: RemovalTerms, entries: list[Entry], overdue: int, due_ms: float) -> None:
         self.terms = terms
         self.overdue = overdue
         self.due_ms = due_ms
