@@ -81,16 +81,18 @@ def pages_below(pages: PageSet, page: bytes) -> set[bytes]:
 @pytest.mark.extended
 @pytest.mark.parametrize("fanout", [2, 6, 16])
 @pytest.mark.parametrize("times", [1, 3, 1_000])
-def test_single_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, times: int):
+def test_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, times: int):
     rng, stored, root, model = random.Random(fanout), PageSet(), tree.EMPTY, dict[bytes, Row]()
     for step in range(400):
-        # The ends of a tree are special, and queues use them.
-        key = rng.choice([b"%03d" % rng.randrange(step + 1), b"%03d" % step, max(model, default=b"0")])
-        time = rng.randrange(times)
-        new = None if model and rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
-        model = {key: one for key, one in {**model, key: new}.items() if one is not None}
+        edits = {}
+        for _ in range(rng.choice([1, 1, 2, 3, 12])):
+            # The ends of a tree are special, and queues use them.
+            ends = min(model, default=b"0"), max(model, default=b"0")
+            key, time = rng.choice([b"%03d" % rng.randrange(step + 1), b"%03d" % step, *ends]), rng.randrange(times)
+            edits[key] = None if rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
+            model = {key: one for key, one in {**model, **edits}.items() if one is not None}
         pages = PageSet(b"", stored.find, lambda page: stored.made[page].encoded)
-        root = tree.edited(pages, root, {key: new}, fanout)
+        root = tree.edited(pages, root, edits, fanout)
         assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
         ids = pages.made_below([root])
         entry = entry_of(ids, [pages.made[page] for page in ids])

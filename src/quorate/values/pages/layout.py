@@ -151,8 +151,10 @@ def by_name(elements: Iterable[Element]) -> Named:
 
 
 def elements_in(row: Row) -> Elements:
-    name = row[0]
-    return tuple([Element(name, actor, counter, time, value) for actor, counter, time, value in _decode(row[1])])
+    name, versions = row[0], _decode(row[1])
+    if len(versions) == 1:
+        return (Element(name, *versions[0]),)
+    return tuple([Element(name, *version) for version in versions])
 
 
 def size_of(elements: Iterable[Element]) -> int:

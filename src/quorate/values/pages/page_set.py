@@ -7,6 +7,7 @@ checksum, and a copy from any node or cache is as good as any other.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -37,9 +38,23 @@ _BYTES: Final = [bytes([number]) for number in range(256)]
 _EDITS_MAX: Final = 8
 """The most edits in the patch of one page."""
 _NO_EDITS: Final[list[Edit]] = []
+_NEAR_ROWS: Final = 4
+"""A row this close to an end of its page is located by encoding the rows in between."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
+_count: Final = itemgetter(2)
+_oldest: Final = itemgetter(3)
+_newest: Final = itemgetter(4)
+
+
+class Splice:
+    """Replaces the rows of a page from `begin` up to `end` by `new`."""
+
+    def __init__(self, begin: int, end: int, new: Rows) -> None:
+        self.begin = begin
+        self.end = end
+        self.new = new
 
 
 class Made:
@@ -82,21 +97,51 @@ def children_in(encoded: bytes) -> list[bytes]:
     return children
 
 
-def _edits_of(encoded: bytes, rows: Rows, place: int, new: Rows) -> list[Edit] | None:
-    """The edits that replace the row at `place` by `new` in an encoded page. None if that row cannot be located.
+def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> list[Edit] | None:
+    """The edits that apply `splices` to an encoded page, which then has `count` rows. None if a row cannot be located.
 
     Encoding all rows again would take several times as long, because they are scattered in memory.
     """
-    old = _encode(rows[place])
-    at = encoded.rfind(old)  # On rows that resemble each other, `rfind` is several times faster than `find`.
-    end = at + len(old)
-    # The match must be unique, because a key or a value may look like a row.
-    if at < 0 or encoded.rfind(old, 0, end - 1) >= 0:
-        return None
-    if len(new) == 1:
-        return [(at, end, _encode(new[0]))]
-    head_end, head = 2 + len(_array_header(len(rows))), _array_header(len(rows) - 1 + len(new))
-    return [(at, end, b"".join([_encode(row) for row in new])), (2, head_end, head)]
+    edits: list[Edit] = []
+    head_end = 2 + len(_array_header(len(rows)))
+    for splice in reversed(splices):
+        old = _encoded_rows(rows[splice.begin : splice.end])
+        if len(rows) - splice.end <= _NEAR_ROWS:
+            at = len(encoded) - len(_encoded_rows(rows[splice.end :])) - len(old)
+        elif splice.begin <= _NEAR_ROWS:
+            at = head_end + len(_encoded_rows(rows[: splice.begin]))
+        else:
+            at = _only_place(encoded, old or _encode(rows[splice.begin]))
+        if at < 0:
+            return None
+        edits.append((at, at + len(old), _encoded_rows(splice.new)))
+    if count != len(rows):
+        edits.append((2, head_end, _array_header(count)))
+    return edits
+
+
+def _encoded_rows(rows: Rows) -> bytes:
+    if len(rows) < 2:
+        return _encode(rows[0]) if rows else b""
+    return _encode(rows)[len(_array_header(len(rows))) :]
+
+
+def _only_place(encoded: bytes, part: bytes) -> int:
+    """The offset of `part`, or -1 unless it occurs exactly once. A key or a value may look like a row."""
+    at = encoded.rfind(part)  # On rows that resemble each other, `rfind` is several times faster than `find`.
+    return -1 if at < 0 or encoded.rfind(part, 0, at + len(part) - 1) >= 0 else at
+
+
+def _patched_at_once(encoded: bytes, edits: list[Edit]) -> bytes:
+    """Like `patched`, with fewer copies. Each edit must lie before the previous one."""
+    parts, kept_end = [], len(encoded)
+    for begin, end, new in edits:
+        parts.append(encoded[end:kept_end])
+        parts.append(new)
+        kept_end = begin
+    parts.append(encoded[:kept_end])
+    parts.reverse()
+    return b"".join(parts)
 
 
 def patched(encoded: bytes, edits: list[Edit]) -> bytes:
@@ -198,29 +243,25 @@ class PageSet:
         self.made[page] = made
         return page
 
-    def make_changed(self, page: bytes, rows: Rows, place: int, new: Rows) -> tuple[bytes, Rows]:
-        """Copy `page`, whose content is `rows`, with `new` in place of one row. Returns the copy's id and rows."""
+    def make_changed(self, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> bytes:
+        """Make the page `after`, into which the sorted `splices` turn the `rows` of `page`. Returns its id."""
         level, earlier = LEAF - page[0], self.made.get(page)
-        after = rows.copy()
-        if len(new) == 1:
-            after[place] = new[0]
-        else:
-            after[place : place + 1] = new
         before = self._cached(page) if earlier is None else earlier.encoded
-        edits = None if before is None else _edits_of(before, rows, place, new)
-        made = Made(after, _encode((level, after)) if before is None or edits is None else patched(before, edits))
+        edits = None if before is None or len(splices) >= _EDITS_MAX else _edits_of(before, rows, splices, len(after))
+        encoded = _encode((level, after)) if before is None or edits is None else _patched_at_once(before, edits)
+        made = Made(after, encoded)
         if earlier is None:
             self.replaced.append(page)
-            made.children = [row[1] for row in new] if level else None
             if edits is not None:
                 made.base, made.edits = page, edits
-        else:
-            if level and earlier.children is not None:
-                old = rows[place][1]
-                made.children = [child for child in earlier.children if child != old] + [row[1] for row in new]
-            if edits is not None and earlier.base and len(earlier.edits) + len(edits) <= _EDITS_MAX:
-                made.base, made.edits = earlier.base, earlier.edits + edits
-        return self.make(made), after
+        elif edits is not None and earlier.base and len(earlier.edits) + len(edits) <= _EDITS_MAX:
+            made.base, made.edits = earlier.base, earlier.edits + edits
+        if level and (earlier is None or earlier.children is not None):
+            made.children = [row[1] for splice in splices for row in splice.new]
+            if earlier is not None and earlier.children:
+                gone = [row[1] for splice in splices for row in rows[splice.begin : splice.end]]
+                made.children += [child for child in earlier.children if child not in gone]
+        return self.make(made)
 
     def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
         """The ids of the new pages of these trees, children before their parents."""
@@ -246,6 +287,12 @@ def page_key(key: bytes, page: bytes = b"") -> bytes:
     return PAGES + len(key).to_bytes(2, "big") + key + page
 
 
+def count_of(rows: Rows) -> int:
+    """How many leaf rows are among or below `rows`."""
+    count: int = sum(map(_count, rows))
+    return count
+
+
 def row_of(page: bytes, rows: Rows) -> Row:
-    _, _, counts, oldest, newest = zip(*rows, strict=True)
-    return (rows[-1][0], page, sum(counts), min(oldest), max(newest))
+    count = len(rows) if page[0] == LEAF else count_of(rows)
+    return (rows[-1][0], page, count, min(map(_oldest, rows)), max(map(_newest, rows)))

@@ -18,16 +18,15 @@ from typing import Final
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.limits import SHORT_NAME_BYTES_MAX
-from quorate.values.pages.page_set import LEAF, PageSet, Row, Rows, row_of
+from quorate.values.pages.page_set import LEAF, PageSet, Row, Rows, Splice, count_of, row_of
 
 EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
 """A parent repeats the keys of its children, so it has few with longer keys. The 8 bytes are for a score."""
-_FEW_EDITS: Final = 2
-"""With at most this many edits, `_edited_in_leaf` is tried first. It is 2 because changing a member's score in a sorted
-set removes one row and adds another."""
+_FEW_EDITS: Final = 128
+"""With at most this many edits, `_edited_page` is tried first."""
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 
@@ -82,7 +81,7 @@ def index(pages: PageSet, root: bytes, key: bytes) -> int:
     while page:
         rows = pages.get(page)
         at = bisect_left(rows, (key,))
-        before += sum([row[2] for row in rows[:at]])
+        before += at if page[0] == LEAF else count_of(rows[:at])
         page = rows[at][1] if at < len(rows) and page[0] != LEAF else EMPTY
     return before
 
@@ -104,6 +103,16 @@ def between(pages: PageSet, root: bytes, begin: int, end: int) -> Iterator[Row]:
                     below[row[1]] = at
                 at += row[2]
         starts = below
+
+
+def at_end(pages: PageSet, root: bytes, last: bool) -> Row:
+    """The first or last row of a tree that is not empty."""
+    page = root
+    while True:
+        row = pages.get(page)[-1 if last else 0]
+        if page[0] == LEAF:
+            return row
+        page = row[1]
 
 
 def written_since(pages: PageSet, root: bytes, time: int) -> Iterator[Row]:
@@ -180,21 +189,13 @@ def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
         return root
     if root and root not in pages.made:
         pages.sources[root] = None
+    level, rows = LEAF - root[0] + 1 if root else 0, None
     if root and len(edits) <= _FEW_EDITS:
-        others = {}
-        for key, row in edits.items():
-            if (after := _edited_in_leaf(pages, root, key, row, fanout)) is None:
-                others[key] = row
-            else:
-                root = after
-        if not others:
-            return root
-        edits = others
-    level, height = 0, LEAF - root[0] + 1 if root else 0
-    while level < height:
-        edits = _edit_level(pages, root, level, edits, fanout)
-        level += 1
-    rows = [row for _, row in sorted(edits.items()) if row is not None]
+        rows = _edited_page(pages, (b"", root, 0, 0, 0), sorted(edits), edits, fanout, True)
+    if rows is None:
+        for below in range(level):
+            edits = _edit_level(pages, root, below, edits, fanout)
+        rows = [row for _, row in sorted(edits.items()) if row is not None]
     while len(rows) > 1 or (rows and not level):
         rows = _split(pages, level, rows, range(len(rows)), fanout)
         level += 1
@@ -231,57 +232,103 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
     return above
 
 
-def _edited_in_leaf(pages: PageSet, root: bytes, key: bytes, row: Row | None, fanout: int) -> bytes | None:
-    """The fast path for one edit. Returns the new root, or None if the edit would split or join pages."""
-    path: list[tuple[bytes, Rows, int]] = []
-    page, wanted, is_last = root, (key,), True
-    while True:
-        rows = pages.get(page)
-        at = bisect_left(rows, wanted, 0, len(rows) - 1)
-        is_last = is_last and at == len(rows) - 1
-        if page[0] == LEAF:
-            break
-        path.append((page, rows, at))
-        page = rows[at][1]
-    near = rows[at]
-    old = near if near[0] == key else None
-    if old == row:
-        return root
-    # The tree's last row always ends a page, whatever its hash.
-    new: Rows = []
-    if row is None:
-        fits = at < len(rows) - 1 or (is_last and at > 0)
-    elif old is not None:
-        new, fits = [row], ends_page(0, row, fanout) == ends_page(0, old, fanout)
-    else:
-        new = [row, near] if key < near[0] else [near, row]
-        fits = not ends_page(0, new[0], fanout)
-    if not fits:
+def _edited_page(
+    pages: PageSet, above: Row, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
+) -> Rows | None:
+    """The fast path: apply the edits of the sorted `keys` below the row `above`, and return the rows that replace it.
+    None if pages must be joined. For the root, `above` has only an id, and so has its successor if there is just one.
+    """
+    page = above[1]
+    rows, level = pages.get(page), LEAF - page[0]
+    splices = _child_splices(pages, rows, keys, edits, fanout, is_last) if level else _leaf_splices(rows, keys, edits)
+    if splices is None:
         return None
-    page, rows = pages.make_changed(page, rows, at, new)
-    while path:
-        parent, above, at = path.pop()
-        before = above[at]
-        after = _row_after(before, page, rows, old, row)
-        page, rows = pages.make_changed(parent, above, at, [after])
-        old = before
-        row = after
-    return page
+    if not splices:
+        return [above]
+    after, ends = rows.copy(), 0
+    for splice in reversed(splices):
+        after[splice.begin : splice.end] = splice.new
+        for row in splice.new:
+            ends += ends_page(level, row, fanout)
+    if not after:
+        return []
+    last = splices[-1]
+    if last.end == len(rows):
+        is_ended = ends_page(level, after[-1], fanout)
+        if not (is_ended or is_last):  # The last page of a level needs no row that ends it.
+            return None
+        if last.new:
+            ends -= is_ended
+        if last.begin == len(rows):
+            ends += ends_page(level, rows[-1], fanout)
+    if ends:
+        return _split(pages, level, after, range(len(after)), fanout)
+    made = pages.make_changed(page, rows, splices, after)
+    return [_row_after(above, made, rows, splices, after) if above[2] else (b"", made, 0, 0, 0)]
 
 
-def _row_after(before: Row, page: bytes, rows: Rows, old: Row | None, new: Row | None) -> Row:
-    """The parent's row after `new` has replaced `old` in `page`. Unlike `row_of`, it rarely scans all rows."""
+def _leaf_splices(rows: Rows, keys: list[bytes], edits: Edits) -> list[Splice]:
+    splices: list[Splice] = []
+    at = 0
+    for key in keys:
+        at, row = bisect_left(rows, (key,), at), edits[key]
+        old = rows[at] if at < len(rows) and rows[at][0] == key else None
+        if old != row:
+            _add_splice(splices, at, at if old is None else at + 1, [] if row is None else [row])
+    return splices
+
+
+def _child_splices(
+    pages: PageSet, rows: Rows, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
+) -> list[Splice] | None:
+    splices: list[Splice] = []
+    begin, last = 0, len(rows) - 1
+    while begin < len(keys):
+        at = bisect_left(rows, (keys[begin],), 0, last)
+        old, end = rows[at], begin + 1
+        while end < len(keys) and (at == last or keys[end] <= old[0]):
+            end += 1
+        new = _edited_page(pages, old, keys[begin:end], edits, fanout, is_last and at == last)
+        if new is None:
+            return None
+        if len(new) != 1 or new[0][1] != old[1]:
+            _add_splice(splices, at, at + 1, new)
+        begin = end
+    return splices
+
+
+def _add_splice(splices: list[Splice], begin: int, end: int, new: Rows) -> None:
+    if splices and splices[-1].end == begin:
+        splices[-1].end = end
+        splices[-1].new += new
+    else:
+        splices.append(Splice(begin, end, new))
+
+
+def _row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> Row:
+    """The parent's row for `page`, which `splices` have made of `rows`. Unlike `row_of`, it rarely scans all rows."""
     _, _, count, oldest, newest = before
-    if old is not None:
-        count -= old[2]
-        others_are_alike = oldest == newest and len(rows) > 1
-        if not others_are_alike and old[3] == oldest and (new is None or new[3] > oldest):
-            oldest = min(map(_oldest, rows))
-        if not others_are_alike and old[4] == newest and (new is None or new[4] < newest):
-            newest = max(map(_newest, rows))
-    if new is None:
-        return rows[-1][0], page, count, oldest, newest
-    return rows[-1][0], page, count + new[2], min(oldest, new[3]), max(newest, new[4])
+    loses_oldest = loses_newest = False
+    staying = len(rows)
+    for splice in splices:
+        staying -= splice.end - splice.begin
+        for row in rows[splice.begin : splice.end]:
+            count -= row[2]
+            loses_oldest, loses_newest = loses_oldest or row[3] == oldest, loses_newest or row[4] == newest
+    if staying and oldest == newest:
+        loses_oldest = loses_newest = False
+    for splice in splices:
+        for row in splice.new:
+            count += row[2]
+            if row[3] <= oldest:
+                oldest, loses_oldest = row[3], False
+            if row[4] >= newest:
+                newest, loses_newest = row[4], False
+    if loses_oldest:
+        oldest = min(map(_oldest, after))
+    if loses_newest:
+        newest = max(map(_newest, after))
+    return after[-1][0], page, count, oldest, newest
 
 
 def _put(rows: Rows, key: bytes, row: Row | None) -> None:
