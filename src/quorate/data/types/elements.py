@@ -58,12 +58,12 @@ def check_type(found: GetResult, kinds: bytes) -> None:
 
 
 def open_value(session: Session, key: Key, kind: bytes) -> OpenValue | None:
-    """Return the key's list or stream if a leader is collecting its changes. Any other read makes it write them."""
-    found = None if session.workspace is None else session.workspace.open_value(key)
-    if found is None or found.kind != kind:
+    """At a leader, open the key if possible. That is faster than a get, and leaves collected changes unwritten."""
+    if session.workspace is None:
         return None
     require(session.account, Need.READ, key[0])
-    return found
+    found = session.workspace.open_value(key)
+    return found if found is not None and found.kind == kind else None
 
 
 async def look(
@@ -120,6 +120,9 @@ async def named(
 ) -> list[Elements]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
+    opened = None if before_write or len(names) > _LOOKUPS_PER_STEP else open_value(session, key, kind)
+    if opened is not None:
+        return await paged_reads.fetching(session.store, partial(opened.all_named, names))
     found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
     check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:

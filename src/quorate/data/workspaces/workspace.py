@@ -190,7 +190,7 @@ class Workspace:
         return () if draft is None or draft.element_list is None else draft.element_list.elements
 
     def open_value(self, key: Key) -> OpenValue | None:
-        """Return a list or stream whose changes a leader is collecting."""
+        """At a leader, open the key if it is a simple collection."""
         return None
 
     def preparing(self, request: PutRequest) -> Iterator[object]:

@@ -143,12 +143,18 @@ class PagedMembers(Members):
         return self._live(tree.find(self.pages, paged_in(self._top).root, name))
 
     def all_named(self, names: Sequence[bytes]) -> list[Elements]:
+        if len(names) == 1:
+            return [self.named(names[0])]
         rows = tree.find_all(self.pages, paged_in(self._top).root, names)
         found = {row[0]: self._live(row) for row in bounded(iter(rows.values()))}
         return [found.get(name, ()) for name in names]
 
     def _live(self, row: Row | None) -> Elements:
-        elements = () if row is None else elements_in(row)
+        if row is None:
+            return ()
+        elements = elements_in(row)
+        if not (self._expired_ms or self._hidden_before or self._resets):
+            return elements
         if self._expired_ms:
             elements = without_expired_fields(elements, self._expired_ms)
         return without_reset_increments(without_expired(elements, self._hidden_before), self._resets)
@@ -157,7 +163,10 @@ class PagedMembers(Members):
         return tree.index(self.pages, self.shown.root, name)
 
     def slice(self, begin: int, end: int) -> Elements:
-        rows = bounded(tree.between(self.pages, self.shown.root, begin, end))
+        shown = self.shown
+        if min(end, shown.count) - begin == 1 and begin in (0, shown.count - 1):
+            return elements_in(tree.at_end(self.pages, shown.root, begin > 0))
+        rows = bounded(tree.between(self.pages, shown.root, begin, end))
         return tuple([element for row in rows for element in elements_in(row)])
 
     def chunk_members(self) -> int:

@@ -1,125 +1,273 @@
-"""An *open value*: a large list or stream, and the changes that a leader has not yet written to its pages.
+"""An *open value*: a collection in a `conflicts=none` bucket, and changes that are not yet written to its record.
 
-A write copies and hashes a path of pages, however little it changes. So a leader collects the pushes, pops and XADDs of
-one batch here, and writes them together. The commands read it like any other collection.
+It is the fast path for the usual write, which assigns or removes a few members. It makes the same record as the general
+code (`partial_records.RecordWrite`), and leaves all else to that: conditions, increments, changes of TTLs, and records
+with anything hidden in them.
+
+A write of a large collection copies and hashes a path of pages, however little it changes. So a leader collects the
+pushes, pops and XADDs of one batch here, and writes them together. The commands read it like any other collection.
 """
 
 from __future__ import annotations
 
-from bisect import insort
 from collections.abc import Sequence
-from typing import Final, NamedTuple, cast
+from typing import Final
 
-from quorate.dynamo.requests import GetResult, Outcomes
-from quorate.storage.element_types import Element, Elements
+from quorate.base.limits import BYTES_PAGED_MAX, MEMBERS_PAGED_MAX
+from quorate.dynamo.requests import Collection, Outcome, Outcomes
+from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
+from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.storage.element_types import Element, Elements, Expiry, Paged
 from quorate.values.collections.members import Members, PagedMembers
+from quorate.values.collections.partial_records import paged_if_large, refuse_oversized_pages
 from quorate.values.elements.changes import ADDED, ASSIGN, CHANGED, REMOVE, UNCHANGED, Change
-from quorate.values.elements.elements import LIST, STREAM
+from quorate.values.elements.elements import (
+    EXPIRY,
+    HASH,
+    LATEST,
+    LIST,
+    SET,
+    SORTED_SET,
+    STREAM,
+    index_of_name,
+    score_in,
+    score_of,
+    value_of,
+)
+from quorate.values.expiry.fields import without_expired_fields
+from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 
 _EDITS_MAX: Final = 64
 """A read by position walks through the edits, so the leader writes them once there are this many."""
+_KINDS: Final = (HASH, LIST, SET, SORTED_SET, STREAM)
+_NO_RECORD: Final = Record({}, [])
+_NO_LIFETIME: Final = Expiry(0, 0)
 
 
-class _Edit(NamedTuple):
-    name: bytes
-    stored_before: int
-    """How many stored members sort before this one."""
-    is_stored: bool
-    shown: Elements
-    """The member's new element, or none if it is removed."""
-
-
-def may_collect(changes: Sequence[Change]) -> bool:
-    """True if these changes only assign or remove a few elements of a list or stream."""
+def are_simple(changes: tuple[Change, ...]) -> bool:
+    """True if these changes only assign or remove a few members of one type, without conditions."""
+    if not 0 < len(changes) <= _EDITS_MAX:
+        return False
+    kind = changes[0].name[:1]
     for change in changes:
-        if change.action not in (ASSIGN, REMOVE) or change.conditions or change.name[:1] not in (LIST, STREAM):
+        if change.action not in (ASSIGN, REMOVE) or change.conditions or not change.name.startswith(kind):
             return False
-    return 0 < len(changes) <= _EDITS_MAX
+    return kind in _KINDS
+
+
+class _Base:
+    """The record that was opened, which all versions of an open value share."""
+
+    def __init__(self, pages: PageSet, record: Record, heads: int, lifetime: Expiry, bucket_expiry_ms: int) -> None:
+        """The first `heads` elements hold the key's `lifetime`."""
+        self.pages = pages
+        self.record = record
+        self.heads = heads
+        self.lifetime = lifetime
+        self.expiry_ms: int = lifetime.expiry_ms if lifetime.own else bucket_expiry_ms
+        """The key's expiry after a write."""
+        self.values: Elements = record.elements[heads:]
+        top = self.values[0].value if self.values else None
+        self.paged: Paged | None = top if type(top) is Paged else None
+        self.members = Members(self.values) if self.paged is None else PagedMembers(pages, Collection(self.values))
+        self._indexes: dict[bytes, int] = {}
+
+    def index(self, name: bytes) -> int:
+        found = self._indexes.get(name)
+        if found is None:
+            found = self._indexes[name] = self.members.index(name)
+        return found
+
+
+class _Edit:
+    def __init__(self, stored: Elements, change: Change | None) -> None:
+        self.stored = stored
+        """The member's elements in the record."""
+        self.change = change
+        """The assignment of its new value, or None if it is removed."""
+
+    def shown(self) -> Elements:
+        change = self.change
+        return () if change is None else (Element(change.name, 0, 0, 0, change.value),)
+
+    def growth(self) -> int:
+        return (self.change is not None) - (len(self.stored) > 0)
 
 
 class OpenValue(Members):
     """Immutable, so that a savepoint only has to keep the previous one. Methods may raise `PagesMissing`."""
 
-    def __init__(self, stored: PagedMembers, own_expiry_ms: int, edits: dict[bytes, _Edit], names: list[bytes]) -> None:
+    def __init__(self, base: _Base, kind: bytes, edits: dict[bytes, _Edit], growth: int, added_bytes: int) -> None:
         super().__init__()
-        self.kind, self.own_expiry_ms = stored.kind, own_expiry_ms
-        self._stored, self._edits, self._names = stored, edits, names
-        self._count = 0
+        self.kind = kind
+        self._base = base
+        self._edits = edits
+        self._growth = growth
+        self._added_bytes = added_bytes
 
     @staticmethod
-    def of(pages: PageSet, found: GetResult) -> OpenValue | None:
-        """Open a key that has been read, or return None if it is not stored in pages."""
-        if found.collection is None or not found.collection.is_paged:
+    def of(pages: PageSet, record: Record | None, kind: bytes, now_ms: int, ttl_ms: int) -> OpenValue | None:
+        """Open an absent key or a collection of this `kind`, or else return None. `ttl_ms` is the bucket's TTL."""
+        record = _NO_RECORD if record is None else record
+        elements, heads, lifetime = record.elements, 0, _NO_LIFETIME
+        if record.siblings and (len(record.siblings) > 1 or record.siblings[0].kind != TOMBSTONE):
             return None
-        stored = PagedMembers(pages, found.collection)
-        opened = OpenValue(stored, found.own_expiry_ms, {}, [])
-        opened._count = len(stored)
-        return opened
+        if elements:
+            heads = 2 if len(elements) > 1 and elements[1].name == EXPIRY else 1
+            found = _lifetime_in(elements, heads)
+            if found is None or 0 < found.expiry_ms <= now_ms or not _holds_only(elements, heads, kind, now_ms):
+                return None
+            lifetime = found
+        return OpenValue(_Base(pages, record, heads, lifetime, now_ms + ttl_ms if ttl_ms else 0), kind, {}, 0, 0)
 
-    def after(self, changes: Sequence[Change]) -> tuple[OpenValue, Outcomes] | None:
-        """Return the value after changes that pass `may_collect`, and their outcomes. None if they need a real write:
-        they are for another type, are too many, or delete the key."""
-        edits, names, count, outcomes = self._edits.copy(), self._names.copy(), self._count, list[int]()
+    @property
+    def is_changed(self) -> bool:
+        """True after any write, even if the changes cancel out."""
+        return len(self._edits) > 0
+
+    @property
+    def own_expiry_ms(self) -> int:
+        """As in `GetResult`."""
+        lifetime = self._base.lifetime
+        return lifetime.expiry_ms if lifetime.own else -1
+
+    def after(self, changes: tuple[Change, ...]) -> tuple[OpenValue, Outcomes] | None:
+        """Return the value after changes that pass `are_simple`, and their outcomes. None if they are for another type,
+        are too many, or come near a limit."""
+        if not changes[0].name.startswith(self.kind) or len(self._edits) + len(changes) > _EDITS_MAX:
+            return None
+        after = OpenValue(self._base, self.kind, self._edits.copy(), self._growth, self._added_bytes)
+        outcomes: list[Outcome] = []
+        has_changed = False
         for change in changes:
-            name = change.name
-            if name[:1] != self.kind:
-                return None
-            edit = edits.get(name)
-            if edit is None:
-                stored = self._stored.named(name)
-                edit = _Edit(name, self._stored.index(name), bool(stored), stored)
-                insort(names, name)
-            shown = () if change.action == REMOVE else (Element(name, 0, 0, 0, change.value),)
-            if shown and edit.shown:
-                outcomes.append(UNCHANGED if edit.shown[0].value == change.value else CHANGED)
-            else:
-                outcomes.append(ADDED if shown else len(edit.shown))
-            count += len(shown) - len(edit.shown)
-            edits[name] = _Edit(name, edit.stored_before, edit.is_stored, shown)
-            if not count or len(names) > _EDITS_MAX:
-                return None
-        value = OpenValue(self._stored, self.own_expiry_ms, edits, names)
-        value._count = count
-        return value, tuple(outcomes)
+            has_changed = after._apply(change, outcomes) or has_changed
+        paged = self._base.paged
+        size_bytes = 0 if paged is None else paged.size_bytes + after._added_bytes
+        if size_bytes and (size_bytes > BYTES_PAGED_MAX or len(after) > MEMBERS_PAGED_MAX):
+            return None
+        return after if has_changed else self, tuple(outcomes)
 
-    def changes(self) -> tuple[Change, ...]:
-        """The changes to write. Assignments come first, so that the key is never empty in between."""
-        edits = self._edits.values()
-        assigned = [Change(ASSIGN, edit.name, cast(bytes, edit.shown[0].value)) for edit in edits if edit.shown]
-        return (*assigned, *[Change(REMOVE, edit.name) for edit in edits if edit.is_stored and not edit.shown])
+    def _apply(self, change: Change, outcomes: list[Outcome]) -> bool:
+        """Add the outcome of a change. Returns False if it is no write."""
+        name, value, edit = change.name, change.value, self._edits.get(change.name)
+        old = self._base.members.named(name) if edit is None else edit.shown()
+        if change.action == REMOVE:
+            score = value_of(old) if old and value == b"" else None
+            outcomes.append(score_of(score) if isinstance(score, float) else 1 if old else 0)
+            if not old:
+                return False
+            self._growth -= 1
+        else:
+            is_same = len(old) > 0 and value_of(old) == (score_in(value) if self.kind == SORTED_SET else value)
+            outcomes.append(UNCHANGED if is_same else CHANGED if old else ADDED)
+            # As in Redis, adding a member again aborts no WATCH.
+            if is_same and self.kind in (SET, SORTED_SET) and self._base.expiry_ms == self._base.lifetime.expiry_ms:
+                return False
+            self._growth += 0 if old else 1
+            self._added_bytes += len(name) + layout.ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
+        self._edits[name] = _Edit(old if edit is None else edit.stored, None if change.action == REMOVE else change)
+        return True
+
+    def record(self, actor: Actor, time: int, fanout: int) -> Record:
+        """The next version of the record, which must not be empty. Raises `CallerError`."""
+        base, clock = self._base, self._base.record.clock.copy()
+        counter = clock[actor] = end_of_block(clock.get(actor, 0)) + 1
+        lifetime = Expiry(base.lifetime.since or time, base.expiry_ms, base.lifetime.own)
+        elements = [Element(LATEST, actor, counter, time, lifetime)]
+        if base.heads > 1:
+            elements.append(base.record.elements[1])
+        after: layout.Named = {}
+        assigned: list[Change] = []
+        for name, edit in self._edits.items():
+            change = edit.change
+            after[name] = () if change is None else (Element(name, actor, counter, time, change.value),)
+            if change is not None:
+                assigned.append(change)
+        if base.paged is not None:
+            elements += self._in_pages(after, base.paged.fanout)
+            return Record(clock, base.record.siblings, tuple(elements))
+        at = 0
+        for name in sorted(after):
+            begin = index_of_name(base.values, name)
+            elements += base.values[at:begin]
+            elements += after[name]
+            at = begin + len(self._edits[name].stored)
+        elements += base.values[at:]
+        return paged_if_large(base.pages, Record(clock, base.record.siblings, tuple(elements)), fanout, assigned)
+
+    def _in_pages(self, after: layout.Named, fanout: int) -> Elements:
+        """The top of the changed tree, or all its elements if it has become small."""
+        pages, before = self._base.pages, {name: edit.stored for name, edit in self._edits.items() if edit.stored}
+        known = len(pages.made)
+        top = layout.changed(pages, self._base.values[0], before, after, fanout)
+        assert top is not None, "an empty collection is deleted"
+        refuse_oversized_pages(pages, known)
+        is_small = layout.paged_in(top).size_bytes <= fanout * layout.ELEMENT_BYTES
+        return layout.elements_since(pages, top) if is_small else (top,)
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._base.members) + self._growth
 
     def __bool__(self) -> bool:
-        return True
+        return self._growth > 0 or (self._growth == 0 and len(self._base.values) > 0) or len(self) > 0
 
     def named(self, name: bytes) -> Elements:
         edit = self._edits.get(name)
-        return self._stored.named(name) if edit is None else edit.shown
+        return self._base.members.named(name) if edit is None else edit.shown()
 
     def all_named(self, names: Sequence[bytes]) -> list[Elements]:
-        return [self.named(name) for name in names]
+        return [self.named(name) for name in names] if self._edits else self._base.members.all_named(names)
 
     def index(self, name: bytes) -> int:
-        added = sum([len(edit.shown) - edit.is_stored for edit in self._edits.values() if edit.name < name])
-        return self._stored.index(name) + added
+        index = self._base.index(name)
+        for edited, edit in self._edits.items():
+            if edited < name:
+                index += edit.growth()
+        return index
 
     def slice(self, begin: int, end: int) -> Elements:
+        stored = self._base.members
+        if not self._edits:
+            return stored.slice(begin, end)
         found: list[Element] = []
         position = stored_position = 0
-        for name in self._names:
-            _, stored_before, is_stored, shown = self._edits[name]
+        for name in sorted(self._edits):
+            edit, stored_before = self._edits[name], self._base.index(name)
             shift, position = stored_position - position, position + stored_before - stored_position
             if begin < position and stored_position < stored_before:
-                found += self._stored.slice(max(stored_position, begin + shift), min(stored_before, end + shift))
+                found += stored.slice(max(stored_position, begin + shift), min(stored_before, end + shift))
             if position >= end:
                 return tuple(found)
-            found += shown if position >= begin else ()
-            position, stored_position = position + len(shown), stored_before + is_stored
+            if edit.change is not None:
+                found += edit.shown() if position >= begin else ()
+                position += 1
+            stored_position = stored_before + (len(edit.stored) > 0)
         shift = stored_position - position
-        return (*found, *self._stored.slice(max(stored_position, begin + shift), end + shift))
+        found += stored.slice(max(stored_position, begin + shift), end + shift)
+        return tuple(found)
 
     def chunk_members(self) -> int:
-        return self._stored.chunk_members()
+        return self._base.members.chunk_members()
+
+
+def _lifetime_in(elements: Elements, heads: int) -> Expiry | None:
+    """The key's lifetime, if the first `heads` elements agree on it, and the record keeps nothing of an earlier one."""
+    first, last = elements[0].value, elements[heads - 1].value
+    if type(first) is not Expiry or type(last) is not Expiry or elements[0].name != LATEST:
+        return None
+    if first.keeps_expired or last.keeps_expired or not first.since or first.since != last.since:
+        return None
+    return last if heads == 1 or (last.own and elements[1].time >= last.since) else None
+
+
+def _holds_only(elements: Elements, heads: int, kind: bytes, now_ms: int) -> bool:
+    """True if all elements after the `heads` are live members of this `kind`."""
+    if kind not in _KINDS or len(elements) == heads:
+        return False
+    if not (elements[heads].name.startswith(kind) and elements[-1].name.startswith(kind)):
+        return False
+    if kind != HASH:
+        return True
+    top, values = elements[heads].value, elements[heads:]
+    return not top.order if type(top) is Paged else without_expired_fields(values, now_ms) is values

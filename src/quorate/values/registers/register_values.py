@@ -27,6 +27,7 @@ from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
+from quorate.values.collections.open_value import OpenValue, are_simple
 from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.elements.changes import (
     ALWAYS,
@@ -284,7 +285,28 @@ class RegisterValue:
             self.advance_unless_changed(before)
         return self._done(outcomes)
 
+    def opened(self, kind: bytes) -> OpenValue | None:
+        """Open the value as a collection of this type. None if it is of another type, or needs the general code."""
+        return OpenValue.of(self.pages, self.record, kind, self._clock.wall_ms(), self._rules.ttl_ms)
+
+    def write_open(self, opened: OpenValue) -> None:
+        """Make the changes of `opened` the next version. Raises `PagesMissing`, `CallerError`."""
+        if not opened.is_changed:
+            return
+        if not opened:
+            self._write(b"", "", TOMBSTONE, 0)
+            return
+        actor, time = self.next_event(self.record)
+        self.record = record = prune_clock(opened.record(actor, time, self.fanout))
+        self.dot = (actor, record.clock[actor])
+
     def _write_elements(self, changes: tuple[Change, ...]) -> tuple[object, ...]:
+        if self.fanout and self.pages.incremental is None and are_simple(changes):
+            opened = self.opened(changes[0].name[:1])
+            done = None if opened is None else opened.after(changes)
+            if done is not None:
+                self.write_open(done[0])
+                return done[1]
         event = (*self.next_event(self.record), self._clock.wall_ms())
         if self.pages.requires_steps and is_long(changes) and self.fanout:
             last = self.pages.incremental

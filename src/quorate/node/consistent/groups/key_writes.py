@@ -47,6 +47,8 @@ class KeyWrite:
         self.size_bytes = len(held.body)
         self.found: GetResult | None = None
         """In a program, the result of the last get, until the next put."""
+        self.opened: OpenValue | None = None
+        """In a program, `value` as an open value without changes, until the next put."""
         self.open_value: OpenValue | None = None
         """In a program, the list or stream with the changes that `value` still lacks."""
         self.trace = 0

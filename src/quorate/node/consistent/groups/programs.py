@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Final
 
-from quorate.base.errors import Overloaded, StorageError
+from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash
 from quorate.base.limits import (
@@ -26,8 +26,9 @@ from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
-from quorate.values.collections.open_value import OpenValue, may_collect
+from quorate.values.collections.open_value import OpenValue, are_simple
 from quorate.values.elements.changes import adopts, is_long
+from quorate.values.elements.elements import LIST, STREAM
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got
@@ -53,7 +54,7 @@ class _Undo:
     def restore(self) -> None:
         write = self.write
         write.value.record, write.value.dot = self.record, self.dot
-        write.open_value, write.found = self.open_value, None
+        write.open_value, write.found, write.opened = self.open_value, None, None
 
 
 class GroupKeys:
@@ -126,7 +127,7 @@ class GroupKeys:
         """End a program that has arrived alone. Returns the result of its put, and the keys that this depends on."""
         first = self.first
         assert first is not None
-        changed = [name for name, write in self._keys.items() if write.value.dot is not None]
+        changed = [name for name, one in self._keys.items() if one.value.dot is not None or one.open_value is not None]
         result = PutResult(EMPTY_CONTEXT, 0, (reply,))
         if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
             fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
@@ -158,8 +159,20 @@ class GroupKeys:
         return write.found
 
     def open_value(self, name: KeyName) -> OpenValue | None:
-        write = self._keys.get(name)
-        return None if write is None else write.open_value
+        write = self._open(name)
+        if write is None:
+            return None
+        record = write.value.record
+        if record is None or not record.elements:
+            return write.open_value
+        return self._opened(write, record.elements[-1].name[:1])
+
+    def _opened(self, write: KeyWrite, kind: bytes) -> OpenValue | None:
+        if write.open_value is not None:
+            return write.open_value
+        if write.opened is None or write.opened.kind != kind:
+            write.opened = write.value.opened(kind)
+        return write.opened
 
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure:
         write = self._open((request.bucket, request.key))
@@ -168,7 +181,8 @@ class GroupKeys:
             self._values_bytes += len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0)
         if self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX:
             self.postpone()
-        if write is None or self.is_declined or is_long(request.changes) or adopts(request.changes):
+        changes = request.changes
+        if write is None or self.is_declined or (len(changes) > 1 and (is_long(changes) or adopts(changes))):
             return self._decline()
         try:
             if (outcomes := self._collect(write, request)) is not None:
@@ -176,25 +190,23 @@ class GroupKeys:
             if not self._close(write):
                 return self._decline()
             self._undo.append(_Undo(write, True))
-            write.found = None
+            write.found = write.opened = None
             return write.value.apply(request)
         except (StorageError, Overloaded):  # The run lacks a page, or an actor.
             return self._decline()
 
     def _collect(self, write: KeyWrite, request: PutRequest) -> Outcomes | None:
-        """Add a put to the key's open value if possible. The first put is written, as it is usually the only one.
-
-        So is every put in a bucket with a TTL, which restarts even if the changes cancel out.
-        """
-        value = write.value
-        if value.dot is None or request.condition or value.ttl_ms() or not may_collect(request.changes):
+        """Add a put to the key's open value, if that is a list or stream. Queues get many writes in one batch."""
+        if request.condition or not are_simple(request.changes):
             return None
-        opened = write.open_value or OpenValue.of(value.pages, self._read(write))
+        kind = request.changes[0].name[:1]
+        opened = self._opened(write, kind) if kind in (LIST, STREAM) else None
         collected = None if opened is None else opened.after(request.changes)
-        if collected is None:
+        if collected is None or not collected[0]:  # A key that is deleted must lose its TTL before the next put.
             return None
-        self._undo.append(_Undo(write, True))
-        write.open_value = collected[0]
+        if collected[0] is not opened:
+            self._undo.append(_Undo(write, True))
+            write.open_value = collected[0]
         return collected[1]
 
     def _close(self, write: KeyWrite) -> bool:
@@ -203,12 +215,12 @@ class GroupKeys:
         if opened is None:
             return True
         self._undo.append(_Undo(write, False))
-        write.open_value = write.found = None
-        changes = opened.changes()
+        write.open_value = write.found = write.opened = None
         try:
-            return not changes or isinstance(write.value.apply(PutRequest(b"", b"", changes=changes)), PutResult)
-        except (StorageError, Overloaded):
+            write.value.write_open(opened)
+        except (StorageError, Overloaded, CallerError):
             return False
+        return True
 
     def close_values(self) -> bool:
         """Write all open values. Returns False if that fails, and none of the programs may then take effect."""

@@ -55,11 +55,12 @@ def replies_to(seed):
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(12))
 def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypatch):
-    written, changes = [], OpenValue.changes
-    monkeypatch.setattr(OpenValue, "changes", lambda self: written.append(changes(self)) or written[-1])
+    written, record = [], OpenValue.record
+    monkeypatch.setattr(OpenValue, "record", lambda self, *event: written.append(self._edits) or record(self, *event))
     collected = replies_to(seed)
     assert max(map(len, written)) > 10
     monkeypatch.setattr(GroupKeys, "_collect", lambda self, write, request: None)
+    monkeypatch.setattr(OpenValue, "of", lambda *arguments: None)
     assert collected == replies_to(seed)
 
 

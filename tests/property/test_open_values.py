@@ -1,0 +1,105 @@
+"""An open value makes the same records and outcomes as the general code for writes, and reads like its record."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from quorate.base.failure import Failure
+from quorate.dynamo.versions.actor import make_actor
+from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
+from quorate.values.collections.members import Members
+from quorate.values.collections.open_value import are_simple
+from quorate.values.elements.changes import ADD, ASSIGN, DELETE, REMOVE, Change
+from quorate.values.elements.elements import EXPIRY, HASH, LIST, SET, SORTED_SET, STREAM, score_of, values
+from quorate.values.expiry.fields import assignment
+from quorate.values.pages import layout
+from quorate.values.pages.incremental_write import IncrementalWrite
+from quorate.values.pages.page_set import PageSet
+from quorate.values.plain.results import got
+from quorate.values.registers.register_values import RegisterValue
+from quorate.values.requests import PutRequest
+from quorate.values.versions.contexts import context_of
+from tests.sampling import examples
+
+ACTIONS = [
+    *["assign", "remove", "pop", "fill", "empty", "mix"] * 2,
+    "add",
+    "ttl",
+    "field ttl",
+    "delete",
+    "set",
+    "other",
+]
+steps = st.lists(
+    st.tuples(st.sampled_from(ACTIONS), st.lists(st.integers(0, 15), min_size=1, max_size=4), st.integers(0, 3)),
+    min_size=10,
+    max_size=30,
+)
+kinds = st.sampled_from([HASH, LIST, SET, SORTED_SET, STREAM])
+
+
+def request_of(kind, action, members, amount, now_ms):
+    value = {SET: None, SORTED_SET: score_of([0.0, -0.0, 1.5, 2][amount])}.get(
+        kind, b"1" * (300 if amount > 2 else amount)
+    )
+    names = [kind + b"%d" % member for member in members]
+    many = [kind + b"%d" % member for member in range(members[0], 24)]
+    changes = {
+        "remove": [Change(REMOVE, name) for name in names],
+        "pop": [Change(REMOVE, name, b"") for name in names],
+        "fill": [Change(ASSIGN, name, value) for name in many],
+        "empty": [Change(REMOVE, name) for name in many],
+        "mix": [Change(REMOVE, name) if at % 2 else Change(ASSIGN, name, value) for at, name in enumerate(names * 3)],
+        "add": [Change(ADD, names[0], amount if kind == HASH else value)] * (kind in (HASH, SORTED_SET)),
+        "ttl": [Change(ASSIGN, EXPIRY, [-1, 0, now_ms + 2, now_ms + 50][amount])],
+        "field ttl": [assignment(names[0], b"v", now_ms + 1 + 3 * amount)] * (kind == HASH),
+        "delete": DELETE,
+        "other": [Change(ASSIGN, SET + b"1")],
+    }.get(action) or [Change(ASSIGN, name, value) for name in names]
+    return PutRequest(b"b", b"k", b"text") if action == "set" else PutRequest(b"b", b"k", changes=tuple(changes))
+
+
+def register(record, pages, now_ms, ttl_ms):
+    def next_event(record):
+        return make_actor(1 + now_ms // 8 % 2, 1), max(now_ms << LOGICAL_BITS, context_of(record).time + 1)
+
+    return RegisterValue(next_event, SimpleNamespace(wall_ms=lambda: now_ms), b"k", record, ttl_ms, pages, 6)
+
+
+@examples(60)
+@given(kinds, steps, st.sampled_from([0, 0, 3, 1_000]))
+def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
+    record, pages = None, PageSet()
+    for now_ms, step in enumerate(steps, 1_000):
+        request = request_of(kind, *step, now_ms)
+        fast, general = register(record, pages, now_ms, ttl_ms), register(record, pages, now_ms, ttl_ms)
+        result = fast.apply(request)
+        pages.incremental = IncrementalWrite(None, (), (0, 0, 0), True)  # It fits no write, but stops the fast path.
+        assert (result, fast.record, fast.dot) == (general.apply(request), general.record, general.dot)
+        record, pages.incremental = fast.record, None
+
+
+@examples(40)
+@given(kinds, steps)
+def test_collected_changes_read_like_single_writes(kind, steps):
+    pages = PageSet()
+    single = register(None, pages, 1_000, 0)
+    opened = single.opened(kind)
+    for step in steps:
+        request = request_of(kind, *step, 1_000)
+        result = single.apply(request)
+        done = opened.after(request.changes) if opened is not None and are_simple(request.changes) else None
+        opened = done[0] if done and done[0] else single.opened(kind)
+        if opened is None:
+            continue
+        assert done is None or (not isinstance(result, Failure) and done[1] == result.outcomes)
+        found = got(single.record and layout.unpaged(pages, single.record), 0, 1_000)
+        stored, begin = Members(found.collection.elements if found.collection else ()), step[1][0]
+        assert (len(opened), bool(opened), opened.own_expiry_ms) == (len(stored), found.found, found.own_expiry_ms)
+        for span in ((0, 99), (0, 1), (begin, begin + 3), (max(0, len(stored) - 1), 99)):
+            assert values(opened.slice(*span)) == values(stored.slice(*span))
+        name = kind + b"%d" % begin
+        assert (opened.index(name), values(opened.named(name))) == (stored.index(name), values(stored.named(name)))
