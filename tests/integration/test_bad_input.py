@@ -44,7 +44,7 @@ def test_a_data_directory_of_another_node_or_cluster_is_refused(
     assert "belongs to node n1, not to n2" in refused("--data", data, "--name", "n2")
     assert "A node cannot change its cluster" in refused("--data", data, "--cluster", str(two.plan.cluster_path))
     with monkeypatch.context() as patch:
-        patch.setitem(ENVIRONMENT, "QUORATE_SECRET", two.plan.cluster.secret)  # As it takes to join.
+        patch.setitem(ENVIRONMENT, "QUORATE_SECRET", two.plan.cluster.secret)  # A node needs these options to join.
         joins = refused("--data", data, "--join", two.members[0].peer_address)
     assert f"{two.members[0].peer_address} belongs to cluster {two.plan.cluster.cluster_id}" in joins
     assert "To join that one, give an empty --data directory" in joins
@@ -53,7 +53,7 @@ def test_a_data_directory_of_another_node_or_cluster_is_refused(
 
 
 def test_a_store_moved_into_another_nodes_directory_is_refused(make_cluster: MakeCluster) -> None:
-    """The identity is one node's and the store another's."""
+    """The directory has the identity of one node and the store of another."""
     one, two = make_cluster(nodes=1), make_cluster(nodes=1)
     paths = [each.plan.data_path(each.members[0]) for each in (one, two)]
     for each in (one, two):
@@ -115,7 +115,7 @@ def test_a_damaged_identity_is_refused(tmp_path: Path) -> None:
 def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     assert "cannot use data directory" in refused("--data", str(tmp_path / "file" / "n1"))
-    # Nobody can make directories here, not even root.
+    # No user can create directories here, not even root.
     assert "cannot use data directory /proc/n1" in refused("--data", "/proc/n1")
 
 

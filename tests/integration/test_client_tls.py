@@ -36,7 +36,7 @@ pytestmark = pytest.mark.integration
 
 HOST = "127.0.0.1"
 PATIENCE_MS = 20_000
-"""Of clients in tests that are not about time."""
+"""The client timeout in tests that are not about time."""
 
 
 class TlsCluster(Cluster):
@@ -377,7 +377,7 @@ def test_clients_authenticate_with_certificates(node: Configured, tmp_path: Path
 
 
 def test_the_certificates_from_the_manual_work(node: Configured, tmp_path: Path) -> None:
-    """Clients with the strictest checks accept them."""
+    """Clients with the strictest checks accept the manual's certificates."""
     issue_certificates(tmp_path)
     node.write(f'tls_certificate = "{tmp_path / "node.pem"}"\ntls_key = "{tmp_path / "node.key"}"\n')
     node.process.start()

@@ -111,7 +111,7 @@ def test_only_one_client_holds_a_lock_and_its_fencing_tokens_increase(play: Play
                 assert lock.token == tokens[-1]
             assert not lock.token and not await names.get("job")
         tokens.append(await names.lock("job", ttl=1).acquire())
-        async with names.lock("job") as later:  # It waits until the other has ended by itself.
+        async with names.lock("job") as later:  # This client waits until the other's lock has expired.
             tokens.append(later.token)
         await names.delete("job")
         tokens.append(await names.lock("job", ttl=1).acquire())

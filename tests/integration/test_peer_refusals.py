@@ -44,7 +44,7 @@ def other_cluster(identity: Identity) -> Identity:
 def test_a_refused_peer_is_told_why_and_both_log_it_once(
     run: Callable[[Any], None], changes: dict[str, Any], reason: str
 ) -> None:
-    """Time is moved by hand, so that many attempts pass quickly."""
+    """The test advances the clock manually, so that many attempts pass quickly."""
 
     async def main() -> None:
         both, time_of_dialer = members(), ManualTime()

@@ -49,12 +49,12 @@ for _ in range({TRIES}):
 print(json.dumps([answered, fastest_ms]))
 """
 Answered = tuple[int, float]
-"""(how many datagrams were answered, how fast the fastest was in milliseconds)"""
+"""(the number of datagrams that were answered, the fastest round trip in milliseconds)"""
 
 
 @asynccontextmanager
 async def echoing(net: Namespaces, *numbers: int) -> AsyncIterator[None]:
-    """Nodes that send back what they are sent."""
+    """Nodes that echo each datagram."""
     servers = []
     try:
         for number in numbers:

@@ -33,7 +33,7 @@ main()
 
 
 CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
-"""Its nodes are the hardest to keep out, because they support the level of the migrated ones."""
+"""The previous release's nodes are the hardest to keep out, because they support the level of the migrated ones."""
 
 
 @pytest.mark.parametrize(

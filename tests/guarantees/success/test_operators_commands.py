@@ -74,7 +74,7 @@ def test_the_dead_member_is_named_at_once_and_the_advice_works(kind: str) -> Non
     ids=lambda change: f"{change.kind} {change.node} {change.stopped}",
 )
 def test_a_plan_that_cannot_finish_is_reported_before_it_starts(change: MembershipChange, single_copies: bool) -> None:
-    """Aborting the plan would waste the newcomer, which cannot join a second time."""
+    """Aborting the plan would waste the joining node, which cannot join a second time."""
     cluster = with_single_copies() if single_copies else MembershipCluster(5)
     if not single_copies:
         cluster.kill(2)
@@ -107,7 +107,7 @@ def test_a_new_node_that_never_connects_is_named() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
-    cluster.waiting.clear()  # Its machine dies in this moment.
+    cluster.waiting.clear()  # The member's machine dies at this moment.
     begun = cluster.commit(1, MembershipChange("join", "n4"))
     assert isinstance(begun, Admin) and begun.document["blocked"] == [], "it is about to connect"
     cluster.world.run(15_000)
@@ -144,7 +144,7 @@ def test_a_temporary_wait_is_reported_as_temporary() -> None:
 
 @pytest.mark.extended
 def test_a_plan_that_cannot_finish_can_still_be_aborted() -> None:
-    """Reads of one replica: no write may be missed by a member that is dead, and might come back with the old ring."""
+    """With r=1, a dead member that returns with the old ring could answer a read, so it must miss no write."""
     cluster = MembershipCluster(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "3", "r": "1", "w": "3"}, reply))
     cluster.until_steady()

@@ -1,4 +1,4 @@
-"""Learning the ring, and the timetable of what happens beside the calls; without IO."""
+"""How a client learns the ring, and the schedule of its background work, without IO."""
 
 from typing import Any
 

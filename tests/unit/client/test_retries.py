@@ -1,4 +1,4 @@
-"""The retry policy, without any IO: what is retried, where, for how long, and whether the outcome told is true."""
+"""The retry policy, without IO: which requests are retried, where and for how long, and which outcome is reported."""
 
 from types import SimpleNamespace
 from typing import Any

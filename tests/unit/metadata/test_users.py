@@ -1,4 +1,4 @@
-"""Users: what a change makes of them, and which buckets a right covers."""
+"""Changes of users, and the buckets that a right covers."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ OLD, NEW, NEWER = hashed(), hashed("another password", 2), hashed("a third passw
 )
 def test_a_right_covers_a_bucket_or_a_prefix(bucket: bytes, reads: bool, writes: bool) -> None:
     account = Account("shop", SHOP)
-    for _ in range(2):  # It remembers the first answer.
+    for _ in range(2):  # The first answer is cached.
         assert (account.reads(bucket), account.writes(bucket)) == (reads, writes)
 
 

@@ -1,4 +1,4 @@
-"""Frames, their age, and the messages inside: the pure half of the peer wire."""
+"""Frames, their age, and the messages inside them, without sockets."""
 
 from __future__ import annotations
 
@@ -243,7 +243,7 @@ def test_a_ping_is_encoded_as_an_empty_message_list() -> None:
         b"\x91\x93\x02\x01",  # cut short
         b"\x91\x97\x01\x01\x02\x03\xc6\xff\xff\xff\xff",  # a key of four gigabytes
         b"\x91\x93\x07\x01\x95\x03\xa2\xff\xfe\xa1a\x90\x00",  # text that is not UTF-8
-        b"\x91\x9a\x02\x01\x00" + b"\x91" * 100_000,  # nested without end, in a field from the future
+        b"\x91\x9a\x02\x01\x00" + b"\x91" * 100_000,  # deeply nested, in a field of a later version
     ],
 )
 def test_malformed_frames_raise_a_peer_error_and_allocate_nothing(body: bytes) -> None:

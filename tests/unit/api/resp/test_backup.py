@@ -1,4 +1,4 @@
-"""KV.BACKUP and KV.RESTORE: what arrives at the node, and what is refused before it does."""
+"""KV.BACKUP and KV.RESTORE: valid commands reach the node, and invalid ones are refused first."""
 
 from __future__ import annotations
 

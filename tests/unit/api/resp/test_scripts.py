@@ -16,7 +16,7 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 COUNT = "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n + ARGV[1]) return tonumber(n) + ARGV[1]"
-"""Would lose increments if it were not atomic."""
+"""A script that would lose increments if it were not atomic."""
 
 
 @pytest.fixture
@@ -202,7 +202,7 @@ def test_a_script_that_would_run_forever_is_ended_and_the_next_one_runs(endless:
     ],
 )
 def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]) -> None:
-    """Lua ends the process if it has no memory for what is given to it."""
+    """Lua ends the process if it has no memory for its arguments."""
     client = Clients().client()
     assert client.call("EVAL", body, 0, *[b"x" * size for size in sizes]).startswith("ERR ")
     assert client.call("EVAL", "return #ARGV[1]", 0, b"x" * (8 << 20)) == 8 << 20

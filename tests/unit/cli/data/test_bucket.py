@@ -26,7 +26,7 @@ class Buckets(Cluster):
         super().__init__()
         self.told: list[dict[str, Any] | str] = [THREE.with_pending_change(THREE)]
         self.reports: list[dict[str, int]] = []
-        """Of the one member in KV.STATUS, in the same way."""
+        """The member's reports in KV.STATUS, in order. The last one is repeated."""
 
     def answer(self, index: int, command: list[bytes]) -> bytes:
         if command[0] == b"KV.STATUS":

@@ -33,7 +33,7 @@ class FakeSink:
 
     def __init__(self, faults: dict[int, Exception] | None = None) -> None:
         self.rows: dict[bytes, dict[int, Value]] = {}
-        """Key → the operation of each value → the value."""
+        """Maps each key to its values, by operation id."""
         self.operations: dict[tuple[bytes, bytes], set[int]] = {}
         self.faults = faults or {}
         self.calls = 0

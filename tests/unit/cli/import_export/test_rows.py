@@ -1,4 +1,4 @@
-"""Rows of import files: nothing in a file ends an import, and every offset is one to go on from."""
+"""Rows of import files: no invalid row ends an import, and an import can resume at any row."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, Cluster, bulk, cal
 
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """A terminal at which the answers in the list are given."""
+    """A fake terminal that gives the answers in the list."""
     answers: list[str] = []
     monkeypatch.setattr(options, "check_answerable", lambda yes, as_json: None)
     monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
@@ -373,7 +373,7 @@ def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
 
 
 def test_the_given_node_is_queried_between_two_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As behind port forwarding, where each of them may cost seconds."""
+    """Behind port forwarding, each unreachable member may cost seconds."""
     tried: list[str] = []
 
     def connect_to(link: Link, address: str) -> None:

@@ -1,4 +1,4 @@
-"""What the workers of a host are started with, and what is refused before any of them is."""
+"""The options with which a host starts its workers, and the mistakes that it refuses first."""
 
 from __future__ import annotations
 

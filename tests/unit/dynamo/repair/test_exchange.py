@@ -1,4 +1,4 @@
-"""Exchanges between whole nodes: what differs in any way ends identical, and what does not moves only roots."""
+"""Exchanges between whole nodes make differing replicas identical. Equal replicas exchange only root hashes."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_traffic_is_proportional_to_the_difference() -> None:
         assert figures.received == lost
         moved[lost] = weight([message for _, _, message in cluster.sent])
         assert 0.5 < figures.payload_bytes / moved[lost] < 1.5, "the counter tells about what moves"
-    # The roots move in any case, 2,000 records of 100 bytes do not.
+    # The root hashes are always sent, but the 2,000 records of 100 bytes are not.
     assert moved[5] < 10_000
     assert moved[50] < 10 * moved[5]
 
@@ -261,7 +261,7 @@ def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
     for node, peer in ((1, 2), (2, 1)):
         cluster = diverged(seed=4, count=20)
         trees = cluster.nodes[1].storage.trees
-        cluster.nodes[1].ports.tasks["merkle-trees"].stop()  # Nothing walks: the tree stays as it is.
+        cluster.nodes[1].ports.tasks["merkle-trees"].stop()  # No scan runs, so the tree stays unchanged.
         trees.rebuild(2)
         figures = exchange(cluster, node, peer)
         assert (figures.unhashed, figures.compared, figures.complete) == (1, 3, False)

@@ -160,7 +160,7 @@ def test_a_partition_is_compared_over_several_loop_turns() -> None:
 
 
 def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
-    """Also what was written in the very turn in which it is sent."""
+    """This includes records that were written in the loop turn in which they are sent."""
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"listed"))
     place = stored_key(cluster, b"k")
@@ -295,7 +295,7 @@ def test_an_answer_with_an_unknown_status_ends_the_exchange() -> None:
 
 
 def test_a_record_of_another_partition_is_refused() -> None:
-    """One of the two is of another partition than was compared, whichever that was."""
+    """One of the two keys belongs to another partition than the one that was compared."""
     both = [storage_key(partition, b"b", key) for partition in (0, 1) for key in (b"x", b"y", b"z")]
     placed = [next(key for key in both if key[1] == partition and is_storage_key(key, 2)) for partition in (0, 1)]
     records = [(key, encode_record(record_of(b"v"))) for key in placed]

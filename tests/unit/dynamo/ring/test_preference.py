@@ -1,4 +1,4 @@
-"""Preference lists on rings small enough to check by eye, and what a ring refuses."""
+"""Preference lists on small example rings, and the validation of rings."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from tests.planted_bugs import caught
 from tests.property.ring_network import SeededRng
 from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, vote
 
-# --- Nothing leaves before it is durable ---------------------------------------------------------------------------
+# --- No reply is sent before its state is durable.
 
 
 def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None:

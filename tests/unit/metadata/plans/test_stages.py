@@ -1,4 +1,4 @@
-"""Plans and their stages on rings small enough to check by eye, and the races that the stages prevent."""
+"""Plans and their stages on small example rings, and the races that the stages prevent."""
 
 from __future__ import annotations
 
@@ -337,7 +337,7 @@ def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledge
 
 
 def test_a_read_by_the_old_ring_sees_writes_by_the_new_one_or_fails() -> None:
-    """scylladb#6128."""
+    """This reproduces the race of scylladb#6128."""
     model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((3,)), *TO_READ_NEW)
     assert model.step(state, DECIDE) is None, "nobody has confirmed READ_NEW"
@@ -379,7 +379,7 @@ def joint_put_of_four(dead: tuple[int, ...]) -> int:
 
 
 def test_writes_continue_if_the_joining_node_dies() -> None:
-    """scylladb#4488."""
+    """This reproduces the fault of scylladb#4488."""
     for strict in (True, False):
         assert joint_put(strict, dead=()) == SUCCEED
         assert joint_put(strict, dead=(4,)) == SUCCEED

@@ -1,4 +1,4 @@
-"""Users in the cluster's metadata: every node knows them, and no change of members or buckets loses them."""
+"""Every node has the cluster's users, and no change of members or buckets loses them."""
 
 from __future__ import annotations
 

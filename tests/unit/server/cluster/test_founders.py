@@ -91,20 +91,20 @@ def test_mismatched_settings_are_named_and_create_no_cluster(changes: dict[str, 
 
 @dataclass
 class Host:
-    """A machine: what is on its disk, and what its process knows."""
+    """A machine, with the state on its disk and in its process."""
 
     number: int
     life: int = 0
     """Counts lost disks: a new one brings a new id."""
     cluster: int = 0
-    """That its disk holds; 0: none."""
+    """The cluster that the disk holds, or 0 for none."""
     founders: Founders | None = None
-    """Of its process, while it is a candidate."""
+    """The founding state of the process, while it is a candidate."""
     runs: bool = False
     asked: dict[int, float] = field(default_factory=dict)
-    """To whom a question is under way → since when."""
+    """The time at which each pending question was sent, by its target."""
     answers: dict[int, int | Candidacy | None] = field(default_factory=dict)
-    """Who has answered it → its cluster, its candidacy, or None if it does not run. They may take any time to come."""
+    """The answers in flight, by sender: its cluster, its candidacy, or None if it is down. They may take any time."""
 
     @property
     def candidacy(self) -> Candidacy:

@@ -87,7 +87,7 @@ def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) ->
 
 def test_a_directory_that_a_start_has_created_is_not_treated_as_a_volume(tmp_path: Path) -> None:
     data = tmp_path / "n1"
-    DataDirectory.open(data).close()  # This start came to nothing, perhaps because its port was in use.
+    DataDirectory.open(data).close()  # This start failed, perhaps because its port was in use.
     born(data)
 
 
@@ -112,7 +112,7 @@ def test_a_cluster_file_gives_membership_by_name(tmp_path: Path) -> None:
     directory.close()
     assert (standing.identity.number, standing.identity.node_id) == (2, f"{2:032x}")
     assert standing.listen == {"client": "127.0.0.1:7402", "http": "127.0.0.1:7502", "peer": "127.0.0.1:7602"}
-    # And from then on the directory is enough.
+    # From then on, the node starts from its directory alone.
     directory = DataDirectory.open(tmp_path / "n2")
     stored = msgspec.structs.replace(standing.identity, feature_level=standing.cluster.feature_level)
     assert identify(NodeConfiguration(), directory).identity == stored
@@ -164,7 +164,8 @@ def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
     tmp_path: Path, file_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A damaged file is never trusted, and never mistaken for a new node."""
-    monkeypatch.setattr(os, "fsync", lambda descriptor: None)  # A thousand times, and no power is lost here.
+    # Skip the syncs: there are a thousand writes, and no power failure.
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     data = tmp_path / "n1"
     born(data, partitions=1, new_cluster=True)
     path = data / file_name
@@ -291,7 +292,7 @@ def test_a_damaged_decided_ring_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
-    """An address is not an identity."""
+    """A node's addresses are not part of its identity."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
 
@@ -313,7 +314,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
 
 
 def test_a_member_with_a_lost_disk_is_restored_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
-    """It is refused, and told to start with --cluster alone. That works in the same directory."""
+    """The node is refused, and told to start with --cluster alone. That works in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
     directory.save_candidate(Candidate("f" * 32, "n2"))
@@ -358,7 +359,7 @@ def test_the_error_for_a_directory_in_use_names_the_process_that_holds_it(tmp_pa
         holder.wait()
         holder.stdin.close()
         holder.stdout.close()
-    DataDirectory.open(tmp_path).close()  # The lock went with the process.
+    DataDirectory.open(tmp_path).close()  # The lock was released when the process ended.
 
 
 def test_a_file_in_place_of_the_data_directory_is_refused(tmp_path: Path) -> None:
@@ -371,7 +372,7 @@ def test_a_file_in_place_of_the_data_directory_is_refused(tmp_path: Path) -> Non
 def test_a_full_disk_at_any_step_of_a_write_leaves_the_old_file_intact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """ENOSPC at every metadata write, old state intact."""
+    """Every metadata write fails with ENOSPC in turn, and the old state stays intact."""
     path = tmp_path / "document.json"
     json_files.write_document(path, {"generation": 1})
 

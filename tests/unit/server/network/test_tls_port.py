@@ -27,7 +27,7 @@ EVENT_TIMEOUT_S = 20.0
 
 
 class Echo(asyncio.Protocol):
-    """Returns what it receives; after "p", it reads nothing more."""
+    """An echo protocol. After "p", it stops reading."""
 
     def __init__(self, paused: asyncio.Event) -> None:
         self._paused = paused
@@ -66,7 +66,7 @@ class Ground:
         self.plain = False
         self.paused = asyncio.Event()
         self.echo: Echo
-        """Of the last client."""
+        """The protocol object of the last client."""
         self.counts: Counter[str] = Counter()
         self.listener: socket.socket
         self.port: TlsPort

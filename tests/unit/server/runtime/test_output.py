@@ -31,7 +31,7 @@ def pipe() -> Iterator[tuple[int, int]]:
 
 
 def test_a_stalled_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[int, int]) -> None:
-    """If the writer blocked, this test would hang: nobody reads."""
+    """If the writer blocked, this test would hang, because the pipe is never read."""
     reading, writing = pipe
     writer = LineWriter(writing)
     for number in range(200):

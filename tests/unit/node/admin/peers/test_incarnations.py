@@ -1,4 +1,4 @@
-"""What two stores conclude when they connect: which is the latest state, and which belongs to a copy of the cluster."""
+"""When two stores connect, each decides whether it was restored, and whether the other belongs to a cloned cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether clients should use a node: no, while it cannot serve or lacks writes; but never no on all nodes at once."""
+"""A node is not ready while it cannot serve or lacks writes, but the nodes are never all unready at the same time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def ready(cluster: SmallCluster) -> list[int]:
 
 
 def settle(cluster: SmallCluster) -> None:
-    """Let members connect, or be given up, and talk with each other."""
+    """Let the members connect or time out, and exchange their state."""
     cluster.world.run(int(MEMBER_WAIT_MS) + 3_000)
 
 
@@ -99,7 +99,7 @@ def test_half_of_a_cluster_serves_the_partitions_that_it_can() -> None:
 
 
 def test_suspected_peers_do_not_make_a_node_unready() -> None:
-    """In an overloaded cluster everybody suspects everybody."""
+    """In an overloaded cluster, every node suspects every other."""
     cluster = SmallCluster()
     for number, node in cluster.nodes.items():
         node.peers.detector.suspects.update(dict.fromkeys(set(cluster.nodes) - {number}, True))
@@ -119,7 +119,7 @@ def test_a_node_with_an_empty_disk_is_ready_when_it_is_filled() -> None:
 
 
 def test_nodes_are_ready_if_all_of_them_are_missing_some_data() -> None:
-    """After a power failure, say: no node is better than another, and the cluster has to serve."""
+    """After a power failure, for example, no node has more data than another, and the cluster has to serve."""
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     for node in cluster.nodes.values():
