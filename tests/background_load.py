@@ -91,7 +91,7 @@ class BackgroundClients:
             self._lock.notify_all()
 
 
-class Repeated:
+class RepeatedCalls:
     """Calls each of these functions again and again on a thread of its own, with a number that grows."""
 
     def __init__(self, *works: Callable[[int], object]) -> None:
@@ -100,7 +100,7 @@ class Repeated:
         self._over = threading.Event()
         self._threads = [threading.Thread(target=self._repeat, args=pair) for pair in enumerate(works)]
 
-    def __enter__(self) -> Repeated:
+    def __enter__(self) -> RepeatedCalls:
         for thread in self._threads:
             thread.start()
         return self

@@ -136,7 +136,7 @@ def test_an_edit_never_overwrites_a_change_made_after_the_key_was_shown(page: Pa
     assert not client.exists("carts:session")
 
 
-def test_siblings_are_merged_and_a_delete_is_confirmed(page: Page, node: Cluster, client: Any) -> None:
+def test_the_console_merges_siblings_and_asks_to_confirm_a_delete(page: Page, node: Cluster, client: Any) -> None:
     for value in (b"milk", b"eggs"):
         ask(node, "PUT", "dana", value, Content_Type="text/plain", Quorate_Context="")
     page.open_key("carts", "dana")
@@ -345,7 +345,7 @@ def write_item(page: Page, *buttons: str) -> None:
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(20_000, marks=pytest.mark.slow)])
-def test_an_item_among_many_is_found_by_its_key_and_edited(page: Page, node: Cluster, count: int) -> None:
+def test_a_table_item_is_found_by_its_key_and_edited_in_the_console(page: Page, node: Cluster, count: int) -> None:
     name, number = f"orders{count}", count * 3 // 4 + 1
     table = create_orders(SESSION.resource("dynamodb", **options(node)), name, count)
     key = {"customer": f"customer-{number // 4}", "number": number}
@@ -464,7 +464,7 @@ def test_one_key_among_many_is_found_with_the_keyboard(page: Page, client: Any, 
     page.check_conduct(BUSY)
 
 
-def test_the_summary_follows_a_node_that_is_killed(driver: webdriver.Chrome, tmp_path: Path) -> None:
+def test_the_cluster_summary_shows_that_a_node_was_killed(driver: webdriver.Chrome, tmp_path: Path) -> None:
     up = UpProcess(tmp_path / "data", free_base_port(), "--nodes", "3")
     try:
         port = int(up.wait_for("ready")["nodes"]["n1"].rpartition(":")[2])

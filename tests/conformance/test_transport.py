@@ -193,7 +193,7 @@ def test_messages_arrive_complete_in_order_and_with_their_sender(network: Networ
     assert [message for number, message in received(network, 1) if number == 3] == [reply(0xFFFF)]
 
 
-def test_both_directions_work_and_a_handler_may_answer_at_once(network: Network) -> None:
+def test_messages_flow_in_both_directions_and_a_handler_may_reply_immediately(network: Network) -> None:
     transports = connect(network, 1, 2)
     rounds = 50
 

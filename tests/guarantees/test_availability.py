@@ -66,7 +66,7 @@ def load(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay_ms", [100, 400])
-def test_p99_stays_within_three_times_normal_and_few_requests_fail(delay_ms: int) -> None:
+def test_p99_stays_within_three_times_normal_with_one_slow_node(delay_ms: int) -> None:
     cluster = SmallCluster(size=5)
     slow, *others = 5, 1, 2, 3, 4
     healthy, _ = load(cluster, others, 2_000)
@@ -123,7 +123,9 @@ def test_a_slow_node_that_recovers_is_used_again_and_catches_up() -> None:
 @pytest.mark.every_case
 @pytest.mark.parametrize("busy", [1, 2])
 @pytest.mark.parametrize("name", [b"a", b"b", b"c", b"d"])
-def test_two_replicas_answer_a_read_of_a_busy_register_while_the_third_is_paused(name: bytes, busy: int) -> None:
+def test_two_replicas_answer_a_read_of_a_busy_conflicts_none_key_while_the_third_is_paused(
+    name: bytes, busy: int
+) -> None:
     cluster = TransactionCluster()
     cluster.client(1).call("SET", b"b:" + name, "value")
     cluster.world.run(50)
@@ -160,7 +162,7 @@ def messages_sent(cluster: SmallCluster, coordinator: int) -> int:
 
 
 @pytest.mark.slow
-def test_slow_replicas_and_shedding_replicas_cost_less_than_a_tenth_more_messages() -> None:
+def test_slow_or_overloaded_replicas_add_less_than_a_tenth_more_messages() -> None:
     for shedding in (False, True):
         cluster = SmallCluster(size=5)
         write_replicas, _ = cluster.preference_list(b"k")
@@ -203,7 +205,7 @@ def test_requests_that_a_coordinator_sheds_are_not_forwarded_to_all_other_nodes(
 
 
 @pytest.mark.slow
-def test_a_full_hint_store_refuses_once_and_the_put_goes_nowhere_else() -> None:
+def test_a_put_that_a_full_hint_store_refuses_is_not_tried_elsewhere() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=10))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in (write_replicas[1], write_replicas[2]):
@@ -288,7 +290,7 @@ def check_all_available(cluster: MembershipCluster, keys: list[bytes]) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("stage", STAGES)
-def test_all_keys_stay_available_if_the_newcomer_dies(stage: Stage, strict: bool) -> None:
+def test_all_keys_stay_available_if_a_joining_node_dies(stage: Stage, strict: bool) -> None:
     cluster, keys = joining(stage, strict)
     cluster.kill(NEWCOMER)
     check_all_available(cluster, keys)
@@ -301,7 +303,7 @@ def test_all_keys_stay_available_if_the_newcomer_dies(stage: Stage, strict: bool
 @pytest.mark.extended
 @pytest.mark.parametrize("other", range(1, SIZE + 1))
 @pytest.mark.parametrize("stage", STAGES)
-def test_all_keys_stay_available_if_the_newcomer_and_another_member_die(stage: Stage, other: int) -> None:
+def test_all_keys_stay_available_if_a_joining_node_and_a_member_die(stage: Stage, other: int) -> None:
     cluster, keys = joining(stage)
     cluster.kill(NEWCOMER)
     cluster.kill(other)
@@ -313,7 +315,7 @@ def test_all_keys_stay_available_if_the_newcomer_and_another_member_die(stage: S
     check_all_available(cluster, keys)
 
 
-def test_a_dead_newcomer_does_not_prevent_aborting_the_plan() -> None:
+def test_a_dead_joining_node_does_not_prevent_aborting_the_plan() -> None:
     """The newcomer has no vote until it serves reads, so three remaining nodes of six are a majority
     (`metadata.voters`)."""
     cluster, _ = joining(Stage.READ_OLD)

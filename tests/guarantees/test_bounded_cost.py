@@ -52,7 +52,7 @@ def listed(cluster: SmallCluster, node: int, cursor: str) -> KeysPage | Failure:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dead", [DELETED, EXPIRED], ids=["deleted", "expired"])
-def test_one_key_is_found_among_thousands_of_deleted_ones(dead: Record) -> None:
+def test_a_listing_finds_one_key_among_thousands_of_deleted_ones(dead: Record) -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
         for index in range(DEAD):
@@ -76,7 +76,7 @@ def test_pages_finish_in_time_however_many_deleted_keys_lie_between_two_keys(mon
     assert [] in found, "a page may be empty, and not the last"
 
 
-def test_a_page_that_cannot_continue_returns_its_keys_so_far() -> None:
+def test_a_listing_page_that_cannot_continue_returns_its_keys_so_far() -> None:
     """Three of six nodes are down, including all replicas of some partitions. The next page reports that."""
     cluster = SmallCluster(6)
     for index in range(200):
@@ -152,7 +152,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
     assert cluster.values(1, b"k", r=3) == [b"merged"]
 
 
-def test_a_record_that_cannot_be_sent_keeps_no_reader_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_record_that_is_too_large_to_send_keeps_no_reader_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     """The record is too large for one frame, so it is read through a node that holds it, and merged."""
     send = Wire.send
 
@@ -193,7 +193,7 @@ def test_a_value_above_a_lowered_limit_is_still_read_and_repaired() -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_an_exchange_moves_oversized_records_in_both_directions() -> None:
+def test_a_repair_exchange_moves_oversized_records_in_both_directions() -> None:
     """Stored records exceed a lowered limit, and one of them is larger than a usual reply."""
     sizes = {b"small": 5, b"medium": 1_000, b"large": 3 * EXCHANGE_BYTES_MAX}
     for holder, other in ((1, 2), (2, 1)):

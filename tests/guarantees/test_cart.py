@@ -69,7 +69,7 @@ def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additi
     assert cluster.do(one, remove.format("milk")) == 1
 
 
-def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds() -> None:
+def test_a_removal_keeps_an_item_version_that_only_the_other_side_of_a_partition_holds() -> None:
     cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HINCRBY b:k eggs 2")
     cluster.split(0)
@@ -79,7 +79,7 @@ def test_a_removal_leaves_the_version_of_an_item_that_only_the_other_side_holds(
     assert cluster.everywhere("HGET b:k eggs") == b"2"
 
 
-def test_of_batched_removals_only_those_without_a_target_are_refused() -> None:
+def test_a_batch_of_removals_refuses_only_those_whose_target_is_unknown() -> None:
     cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HSET b:k milk 1")
     cluster.split(0)
@@ -113,7 +113,7 @@ def test_of_batched_removals_only_those_without_a_target_are_refused() -> None:
         "HSET b:k f v;EXPIRE b:k 600",
     ],
 )
-def test_a_value_that_expires_does_not_uncover_an_older_one(conflicts: str, old: str) -> None:
+def test_the_expiry_of_a_value_does_not_revive_an_older_one(conflicts: str, old: str) -> None:
     cluster = PartitionedCluster(5, conflicts)
     for line in old.split(";"):
         cluster.do(1, line)

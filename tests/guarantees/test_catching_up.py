@@ -87,7 +87,9 @@ def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
         ("", "KV.QUERY b n", [b"", []]),
     ],
 )
-def test_a_request_waits_for_replicas_that_catch_up(strict, at_replica, before: str, line: str, reply: Any) -> None:
+def test_a_request_waits_for_replicas_that_are_catching_up(
+    strict, at_replica, before: str, line: str, reply: Any
+) -> None:
     cluster = CatchUpCluster(strict=strict)
     node = (cluster.replicas if at_replica else [one for one in cluster.others if one != AWAY])[0]
     if before:
@@ -115,7 +117,7 @@ def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
     assert call(cluster, "INCR", f"b:{cluster.key}") == 1
 
 
-def test_a_node_whose_links_return_is_not_ready_with_only_some_of_them() -> None:
+def test_a_reconnecting_node_is_not_ready_until_all_its_links_are_back() -> None:
     cluster = CatchUpCluster()
     cluster.world.run(MEMBER_WAIT_MS)
     cluster.isolate(AWAY)
@@ -142,7 +144,7 @@ def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
-def test_a_request_that_has_waited_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
+def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
     cluster = CatchUpCluster()
     cluster.leave()
     name = f"b:{cluster.key}"

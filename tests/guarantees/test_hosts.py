@@ -20,14 +20,14 @@ def two_workers_on_each_host(monkeypatch):
 
 
 @pytest.mark.parametrize(("down", "is_acknowledged"), [((3, 4, 5, 6), False), ((5, 6), True), ((2, 4, 5, 6), True)])
-def test_a_write_needs_workers_of_two_hosts(down, is_acknowledged):
+def test_a_write_needs_acknowledgements_from_workers_on_two_hosts(down, is_acknowledged):
     cluster = small_cluster.SmallCluster(size=6)
     for number in down:
         cluster.kill(number)
     assert {isinstance(cluster.put(1, b"%d" % key, b"v"), PutResult) for key in range(30)} == {is_acknowledged}
 
 
-def test_a_batched_write_does_not_fall_back_to_its_own_host():
+def test_a_batched_write_does_not_use_a_fallback_on_its_own_host():
     cluster = small_cluster.SmallCluster(size=6, options=NodeOptions(batch_requests_min=1))
     keys = [key for key in (b"%d" % n for n in range(20)) if 1 in cluster.preference_list(key)[0]]
     replies = []
@@ -59,4 +59,4 @@ def test_a_backup_succeeds_with_one_host_missing(size, level, missing, is_covere
 @pytest.mark.extended
 def test_a_quorum_that_counts_one_host_twice_is_caught():
     with caught("a-host-counts-twice"):
-        test_a_batched_write_does_not_fall_back_to_its_own_host()
+        test_a_batched_write_does_not_use_a_fallback_on_its_own_host()

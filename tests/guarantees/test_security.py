@@ -52,7 +52,7 @@ def shop_cluster(make_cluster: MakeCluster) -> RealCluster:
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_an_application_reaches_its_own_buckets_only(shop_cluster: RealCluster) -> None:
+def test_an_application_user_can_access_only_its_own_buckets(shop_cluster: RealCluster) -> None:
     made = shop_cluster.cli("user", "set", "shop", "--read", "catalog", "--write", "carts*", "--json", *OPERATOR)
     assert made.returncode == 0, made.stderr
     shop = ("--user", "shop", "--password", json.loads(made.stdout)["password"])
@@ -85,7 +85,7 @@ def test_an_application_reaches_its_own_buckets_only(shop_cluster: RealCluster) 
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_without_credentials_nothing_works(shop_cluster: RealCluster) -> None:
+def test_no_command_works_without_credentials(shop_cluster: RealCluster) -> None:
     for arguments in (("get", "carts", "alice"), ("user", "list")):
         done = run_cli(*arguments, "--node", shop_cluster.address(1))
         assert done.returncode == 1 and b"password" in done.stderr
@@ -245,7 +245,7 @@ def test_the_cluster_secret_alone_does_not_make_a_node_a_member(shared_cluster: 
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_the_secret_lets_a_node_ask_to_join_and_nothing_else(shared_cluster: RealCluster) -> None:
+def test_the_cluster_secret_only_lets_a_node_ask_to_join(shared_cluster: RealCluster) -> None:
     async def main() -> None:
         raw = await dial(shared_cluster, Identity("", CANDIDATE, "9" * 32, "nobody"))
         await raw.shake_hands()
@@ -259,7 +259,7 @@ def test_the_secret_lets_a_node_ask_to_join_and_nothing_else(shared_cluster: Rea
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_the_secret_does_not_reveal_the_key_of_the_members(shared_cluster: RealCluster) -> None:
+def test_the_cluster_secret_does_not_reveal_the_membership_key(shared_cluster: RealCluster) -> None:
     """A member's id is not enough either, because it appears in logs and documents."""
 
     async def main() -> None:
@@ -298,7 +298,7 @@ def open_to_others(folder: Path) -> list[str]:
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_only_its_owner_can_read_what_a_node_stores(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_only_the_owner_of_a_data_directory_can_read_its_files(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(nodes=1, password="sesame")
     assert cluster.cli("put", "cards", "alice", VALUE, "--password", "sesame").returncode == 0
     backups = tmp_path / "backups"
@@ -310,7 +310,7 @@ def test_only_its_owner_can_read_what_a_node_stores(make_cluster: MakeCluster, t
     assert open_to_others(data) == open_to_others(backups) == []
 
 
-def test_a_directory_that_others_can_read_is_closed_and_reported(
+def test_a_data_directory_that_others_can_read_is_made_private_and_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     data = tmp_path / "n1"
@@ -362,7 +362,7 @@ def client_hello(ticket: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("step", [1 << 16, 1])
-def test_a_tls_hello_runs_no_command(step: int) -> None:
+def test_a_tls_hello_on_a_plain_port_runs_no_command(step: int) -> None:
     session = Session()
     hello = client_hello(TICKET)
     assert TICKET in hello

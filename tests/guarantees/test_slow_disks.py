@@ -125,7 +125,7 @@ def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
 @pytest.mark.extended
 @pytest.mark.sample(8)
 @pytest.mark.parametrize(("family", "bucket"), CASES)
-def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
+def test_commands_on_uncached_keys_block_no_node_and_reply_as_usual(family, bucket):
     cluster, blocked = paged_cluster(bucket), set()
     assert run_family(cluster, family, READ_MS, blocked) == run_family(paged_cluster(bucket), family, 0, set())
     assert not blocked, "\n".join(blocked)
@@ -137,7 +137,7 @@ def test_cold_commands_block_no_node_and_reply_as_usual(family, bucket):
 @pytest.mark.parametrize(
     "setup", ["KV.INDEX CREATE b by_f5 f5", "KV.FEED ON b", "CONFIG SET notify-keyspace-events KEA"]
 )
-def test_derived_rows_are_updated_without_blocking(setup, bucket):
+def test_index_rows_are_updated_without_blocking_on_the_disk(setup, bucket):
     cluster, blocked = paged_cluster(bucket), set()
     assert not isinstance(reply := cluster.call(1, setup), Exception), reply
     send(cluster, 1, "PSUBSCRIBE *")
@@ -149,7 +149,7 @@ def test_derived_rows_are_updated_without_blocking(setup, bucket):
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS)
 @pytest.mark.parametrize("family", ["strings", "counters", "sets"])
-def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
+def test_requests_do_not_block_on_the_disk_while_a_replica_is_away(family, bucket):
     cluster, blocked = paged_cluster(bucket), set()
     cluster.part(4)
     cluster.world.run(3_000)
@@ -162,7 +162,7 @@ def test_requests_do_not_block_while_a_replica_is_away(family, bucket):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_no_command_of_the_comparison_with_redis_blocks(bucket):
+def test_no_command_of_the_redis_comparison_blocks_on_the_disk(bucket):
     cluster, blocked, random = paged_cluster(bucket), set(), Random(1)
     assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
     lines = [one for one in (*LINES, *CONDITIONAL, *REDIS_8) if " key" in one.text]
@@ -176,7 +176,7 @@ def test_no_command_of_the_comparison_with_redis_blocks(bucket):
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS[:2])
 @pytest.mark.parametrize("write", ["KV.PUT b:k @ OP @", "SADD b:k " + members("#-@")], ids=["value", "set"])
-def test_concurrent_versions_merge_without_blocking(write, bucket):
+def test_concurrent_versions_merge_without_blocking_on_the_disk(write, bucket):
     cluster, blocked = paged_cluster(bucket), set()
     (first, second, _), (fallback,) = cluster.preference_list(b"k")
     cluster.part(first, fallback)
@@ -191,7 +191,7 @@ def test_concurrent_versions_merge_without_blocking(write, bucket):
 
 
 @pytest.mark.extended
-def test_cold_items_of_a_table_block_no_node():
+def test_uncached_table_items_block_no_node():
     cluster, blocked = TableCluster(4), set()
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
     cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")], StreamSpecification=stream)
@@ -218,7 +218,7 @@ def test_cold_items_of_a_table_block_no_node():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("named", [{}, {"IndexName": "by_g"}], ids=["table", "index"])
-def test_a_long_scan_waits_for_few_reads_at_a_time(named):
+def test_a_long_scan_has_few_disk_reads_in_flight_at_a_time(named):
     cluster = TableCluster()
     cluster.create({"pk": "S", "sk": "N", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
     for number in range(100):
@@ -247,7 +247,7 @@ def test_scans_that_arrive_together_wait_for_the_disk_in_turn(query):
 
 
 @pytest.mark.extended
-def test_the_search_for_unused_pages_takes_a_small_share_of_a_slow_disk():
+def test_page_garbage_collection_takes_a_small_share_of_a_slow_disk():
     cluster, read_ms = paged_cluster(BUCKETS[0]), 20
     cluster.call(
         1, "; ".join(f"SADD b:{number} {members('m#', 10)}" for number in range(60)) + "; wait 30000; SET b:k 1"

@@ -57,7 +57,7 @@ def test_a_stopping_node_holds_a_new_blocking_pop_so_that_its_worker_can_finish_
     assert worker.replies() == [] and not worker.transport.closed and other.call("LLEN", "b:jobs") == 1
 
 
-def test_a_transaction_that_was_queued_before_the_stop_runs_whole():
+def test_a_transaction_that_was_queued_before_a_stop_runs_completely():
     worker = Session()
     for queued in ["MULTI"], ["SET", "b:jobs", "job"], ["GETDEL", "b:jobs"]:
         worker.call(*queued)
@@ -71,7 +71,7 @@ def test_a_stopping_node_that_still_pops_is_caught():
         test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies()
 
 
-def test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch):
+def test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch):
     member = small_cluster.member
     monkeypatch.setattr(small_cluster, "member", lambda n, region: replace(member(n, region), peer_address=f"n{n}:1"))
     cluster = small_cluster.SmallCluster()
@@ -91,4 +91,4 @@ def test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(mon
 @pytest.mark.sources
 def test_a_node_that_stops_before_dns_caches_expire_is_caught(monkeypatch):
     with caught("a-node-does-not-outwait-dns"):
-        test_the_next_node_may_stop_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch)
+        test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch)

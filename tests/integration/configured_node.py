@@ -11,7 +11,7 @@ from tests.conftest import EVENT_TIMEOUT_S, QUORATE, NodeProcess, free_base_port
 from tests.settled import eventually
 
 
-class Configured:
+class ConfiguredNode:
     """A node with a configuration file."""
 
     def __init__(self, path: Path, *flags: str) -> None:

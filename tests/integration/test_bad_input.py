@@ -107,7 +107,7 @@ def test_a_public_address_without_credentials_is_refused(tmp_path: Path) -> None
     assert "refusing to listen on client 0.0.0.0:7401 without a password" in text
 
 
-def test_a_damaged_identity_is_refused(tmp_path: Path) -> None:
+def test_a_node_with_a_damaged_identity_file_refuses_to_start(tmp_path: Path) -> None:
     (tmp_path / "identity.json").write_text("{}")
     assert f"the node's identity in {tmp_path / 'identity.json'} is damaged" in refused("--data", str(tmp_path))
 

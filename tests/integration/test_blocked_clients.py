@@ -79,7 +79,7 @@ def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, 
         assert node.admin.lrange(key, 0, -1) == [b"job"]
 
 
-def test_ordinary_commands_are_answered_after_a_half_close(node: Node) -> None:
+def test_ordinary_commands_are_answered_after_the_client_half_closes(node: Node) -> None:
     with node.connect(tls=False) as client, client.makefile("rb") as replies:
         client.sendall(command("INCR", "jobs:count") * 2_000)
         client.shutdown(socket.SHUT_WR)

@@ -33,7 +33,7 @@ def rows(path: Path, *pairs: tuple[str, int]) -> Path:
     return path
 
 
-def test_a_bucket_is_loaded_rolled_back_deleted_and_restored(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(1, patient=True)
     with Link(cluster.address()) as link:
 

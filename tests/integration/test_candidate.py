@@ -306,7 +306,7 @@ def test_a_joining_node_waits_for_a_member_that_has_not_started_yet(run: Callabl
 
 
 @pytest.mark.parametrize("kind", ["body", "cluster"])
-def test_an_invalid_ring_or_one_of_another_cluster_is_ignored(
+def test_a_joining_node_ignores_an_invalid_ring_or_one_of_another_cluster(
     run: Callable[[Any], None], tmp_path: Path, kind: str
 ) -> None:
     async def main() -> None:
@@ -395,7 +395,7 @@ def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
     run(main())
 
 
-def test_an_older_ring_that_included_the_node_is_ignored(run: Callable[[Any], None], tmp_path: Path) -> None:
+def test_a_joining_node_ignores_an_older_ring_that_included_it(run: Callable[[Any], None], tmp_path: Path) -> None:
     """The node's plan was aborted, and one member has not learned that."""
 
     async def main() -> None:

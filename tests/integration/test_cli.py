@@ -43,13 +43,13 @@ def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> 
     assert f"waiting for 127.0.0.2:{peer} to start. Then 127.0.0.1:{peer} creates" in done.stderr.decode()
 
 
-def test_the_error_explains_that_the_client_port_has_another_address(make_cluster: MakeCluster) -> None:
+def test_connecting_to_the_wrong_port_gives_an_error_that_names_the_client_port(make_cluster: MakeCluster) -> None:
     port = make_cluster(nodes=1, engine="memory").port()
     done = run_cli("status", "--node", f"127.0.0.9:{port}")
     assert b"is running, so its client port has another address. Name that with --node" in done.stderr
 
 
-def test_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two(cluster: Cluster) -> None:
+def test_cli_commands_work_with_one_node_down_and_name_the_missing_nodes_with_two_down(cluster: Cluster) -> None:
     cluster.output("put", "b", "k", "v")
     cluster.node(3).kill()
     assert cluster.output("get", "b", "k") == b"v"

@@ -23,11 +23,11 @@ from redis.cluster import RedisCluster
 import quorate
 import quorate.aio
 from quorate.base.errors import CallerError
-from tests.background_load import Repeated
+from tests.background_load import RepeatedCalls
 from tests.certificates import Authority
 from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, plan_on_free_ports, run_cli
 from tests.documents import issue_certificates
-from tests.integration.configured_node import Configured
+from tests.integration.configured_node import ConfiguredNode
 from tests.integration.containerfile import health_check
 from tests.integration.other_clients import output_of, skip_without_ioredis
 from tests.settled import eventually
@@ -67,9 +67,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Configured]:
+def node(tmp_path: Path) -> Iterator[ConfiguredNode]:
     """One node with a configuration file, which is not started."""
-    made = Configured(tmp_path)
+    made = ConfiguredNode(tmp_path)
     yield made
     made.process.close()
 
@@ -239,7 +239,7 @@ def test_certificates_change_under_load_without_a_failed_request(cluster: TlsClu
 
     use_lasting_ones = lasting.bucket("lasting").put
     works = (lambda number: use_lasting_ones(f"k{number}", number), use_new_connections, use_redis_py)
-    with lasting, foreign, Repeated(*works) as users:
+    with lasting, foreign, RepeatedCalls(*works) as users:
         for authority, with_signal in ((cluster.authority, True), (successor, True), (cluster.authority, False)):
             serial = authority.issue(cluster.certificate, HOST)
             for member in cluster.members if with_signal else ():
@@ -251,7 +251,7 @@ def test_certificates_change_under_load_without_a_failed_request(cluster: TlsClu
     assert users.failures == []
 
 
-def test_clients_can_switch_to_tls_on_the_same_port(node: Configured, tmp_path: Path) -> None:
+def test_clients_can_switch_to_tls_without_changing_the_port(node: ConfiguredNode, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
     tls = f'tls_certificate = "{tmp_path / "n1.pem"}"\n'
@@ -286,7 +286,9 @@ def test_clients_can_switch_to_tls_on_the_same_port(node: Configured, tmp_path: 
         assert db.bucket("b").get("k")
 
 
-def test_a_stop_waits_for_replies_and_not_for_idle_clients(node: Configured, tmp_path: Path) -> None:
+def test_a_stopping_node_waits_for_pending_replies_but_not_for_idle_clients(
+    node: ConfiguredNode, tmp_path: Path
+) -> None:
     """Idle clients do not confirm the close of a connection."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
@@ -309,7 +311,9 @@ def test_a_stop_waits_for_replies_and_not_for_idle_clients(node: Configured, tmp
     assert "did not read their replies" not in node.process.log()
 
 
-def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Configured, tmp_path: Path) -> None:
+def test_tls_handshakes_with_an_overloaded_node_are_completed_by_later_calls(
+    node: ConfiguredNode, tmp_path: Path
+) -> None:
     """If each call began its own handshake, the node would work for calls that have timed out, and never complete
     one."""
     authority = Authority(tmp_path / "ca.pem")
@@ -327,7 +331,7 @@ def test_handshakes_of_an_overloaded_node_are_completed_by_later_calls(node: Con
         assert db.status()["members"][0]["report"]["counters"].get("client_handshakes_failed", 0) == 0
 
 
-def test_an_expired_certificate_is_reported(node: Configured, tmp_path: Path) -> None:
+def test_an_expired_certificate_is_reported(node: ConfiguredNode, tmp_path: Path) -> None:
     """The node still starts, because it is needed as a replica."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST, expires_in_s=-1)
@@ -339,7 +343,7 @@ def test_an_expired_certificate_is_reported(node: Configured, tmp_path: Path) ->
     assert "n1.pem expired on" in node.process.log()
 
 
-def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: Configured) -> None:
+def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: ConfiguredNode) -> None:
     node.process.start()
     node.process.wait_for("ready")
     with pytest.raises(CallerError, match="this port does not accept TLS"):
@@ -348,7 +352,7 @@ def test_a_client_with_tls_learns_that_the_port_does_not_use_tls(node: Configure
     assert b"this port does not accept TLS" in done.stderr
 
 
-def test_clients_authenticate_with_certificates(node: Configured, tmp_path: Path) -> None:
+def test_clients_authenticate_with_certificates(node: ConfiguredNode, tmp_path: Path) -> None:
     """Health checks need no certificate."""
     authority = Authority(tmp_path / "ca.pem")
     authority.issue(tmp_path / "n1.pem", HOST)
@@ -376,7 +380,7 @@ def test_clients_authenticate_with_certificates(node: Configured, tmp_path: Path
     assert b"this cluster needs a client certificate" in run_cli("status", *options).stderr
 
 
-def test_the_certificates_from_the_manual_work(node: Configured, tmp_path: Path) -> None:
+def test_the_certificates_from_the_manual_work(node: ConfiguredNode, tmp_path: Path) -> None:
     """Clients with the strictest checks accept the manual's certificates."""
     issue_certificates(tmp_path)
     node.write(f'tls_certificate = "{tmp_path / "node.pem"}"\ntls_key = "{tmp_path / "node.key"}"\n')
@@ -389,7 +393,7 @@ def test_the_certificates_from_the_manual_work(node: Configured, tmp_path: Path)
     assert "was issued for" not in node.process.log()
 
 
-def test_a_node_that_cannot_use_its_certificate_does_not_start(node: Configured, tmp_path: Path) -> None:
+def test_a_node_that_cannot_use_its_certificate_does_not_start(node: ConfiguredNode, tmp_path: Path) -> None:
     node.write(f'tls_certificate = "{tmp_path / "n1.pem"}"\n')
     node.process.start()
     assert node.process.wait_until_gone() == 1

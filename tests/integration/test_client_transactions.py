@@ -67,7 +67,7 @@ def test_a_transaction_function_that_raises_writes_nothing(db: quorate.Client) -
 
 
 @pytest.mark.parametrize("ending", ["returns", "raises", "writes"])
-def test_an_attempt_that_read_inconsistent_values_is_discarded(db: quorate.Client, ending: str) -> None:
+def test_a_transaction_attempt_that_read_inconsistent_values_is_discarded(db: quorate.Client, ending: str) -> None:
     bank = db.bucket("bank")
     for key in ("left", "right"):
         bank.put(key, 1)

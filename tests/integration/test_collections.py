@@ -57,7 +57,7 @@ def test_a_map_reads_and_writes_like_a_dict(db: quorate.Client) -> None:
     assert dict(cart.items()) == cart.all()
 
 
-def test_an_empty_update_does_nothing(db: quorate.Client) -> None:
+def test_an_empty_map_update_writes_nothing(db: quorate.Client) -> None:
     bucket = db.bucket("nothing")
     bucket.map("m").update({})
     bucket.sorted_set("z").update({})
@@ -81,7 +81,7 @@ def test_a_wrong_type_error_names_the_method_that_reads_the_key(db: quorate.Clie
             call()
 
 
-def test_every_type_has_a_lifetime(db: quorate.Client) -> None:
+def test_every_collection_type_can_have_a_ttl(db: quorate.Client) -> None:
     bucket = db.bucket("lifetimes")
     bucket.put("plain", 1)
     bucket.counter("counter").increment()
@@ -185,7 +185,7 @@ def expiries_s(db: quorate.Client, bucket: str, key: str) -> list[float]:
     return [sibling["expiry_ms"] / 1000 for replica in replicas for sibling in replica.get("siblings", [])]
 
 
-def test_elements_over_http_have_a_type_and_a_lifetime(shared_cluster: Cluster, db: quorate.Client) -> None:
+def test_collection_elements_over_http_have_a_type_and_a_ttl(shared_cluster: Cluster, db: quorate.Client) -> None:
     ask = Http(shared_cluster.members[1].http_address)
     bucket = db.bucket("http-lifetimes")
     keys = "http-lifetimes/keys"

@@ -40,7 +40,7 @@ def clients(shared_cluster: Cluster) -> Iterator[list[redis.Redis]]:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
-def test_each_increment_is_returned_by_exactly_one_reset(
+def test_each_increment_is_returned_by_exactly_one_counter_reset(
     shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
 ) -> None:
     """If the outcome of a reset is unknown, so is the sum. Such a race is repeated on a new key."""
@@ -83,9 +83,7 @@ def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_no_edit_undoes_a_change_of_the_lifetime(
-    shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
-) -> None:
+def test_no_edit_undoes_a_ttl_change(shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str) -> None:
     retry_until_success(shared_cluster, "bucket", "set", f"edits-{conflicts}", f"conflicts={conflicts}")
     with ThreadPoolExecutor(4) as pool:
         for turn in range(30):

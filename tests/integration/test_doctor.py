@@ -43,7 +43,7 @@ def test_the_doctor_checks_a_host_while_its_node_runs(shared_cluster: Cluster) -
     assert "ports" not in found
 
 
-def test_nodes_report_their_time(shared_cluster: Cluster) -> None:
+def test_nodes_report_their_clock_time_to_the_doctor(shared_cluster: Cluster) -> None:
     addresses = [member.peer_address for member in shared_cluster.members]
     peers = ask_peers(addresses, dict(zip(addresses, addresses, strict=True)), make_tls())
     assert [peer.fault for peer in peers] == ["", "", ""]

@@ -36,7 +36,7 @@ def test_examples_import_only_public_names():
                 assert ours <= {"quorate", *(f"quorate.{name}" for name in quorate.__all__)}, path
 
 
-def test_the_cart_keeps_the_changes_of_both_sides():
+def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
     assert run(sys.executable, EXAMPLES / "cart_partition.py").splitlines() == [
         "The cart has 6 eggs, 1 milk",
         "n3 is cut off from n1 and n2.",
@@ -46,7 +46,7 @@ def test_the_cart_keeps_the_changes_of_both_sides():
     ]
 
 
-def test_removed_articles_stay_removed():
+def test_removed_cart_items_stay_removed():
     assert run(sys.executable, EXAMPLES / "cart_story.py").endswith("Nothing was lost, and nothing came back.\n")
 
 
@@ -77,7 +77,7 @@ def installed(tmp_path_factory):
     return environment / "bin" / "python"
 
 
-def test_the_recipe_passes_outside_the_checkout(installed, tmp_path):
+def test_the_testing_recipe_passes_outside_the_checkout(installed, tmp_path):
     shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
     assert str(ROOT) not in run(installed, "-c", "import quorate; print(quorate.__file__)", folder=tmp_path)
     assert "1 passed" in run(installed, "-m", "pytest", "-q", "-p", "no:schemathesis", folder=tmp_path)

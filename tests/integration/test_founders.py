@@ -125,7 +125,7 @@ def test_five_hosts_found_one_cluster_and_survive_lost_disks_and_new_addresses(h
     assert run_cli("get", "carts", "alice", "--node", hosts.client(2)).stdout == b"milk"
 
 
-def test_a_running_member_keeps_its_identity(hosts: Hosts, tmp_path: Path) -> None:
+def test_a_running_members_identity_cannot_be_taken_by_another_host(hosts: Hosts, tmp_path: Path) -> None:
     for host in HOSTS:
         hosts.start(host)
     hosts.wait_connected(*HOSTS)

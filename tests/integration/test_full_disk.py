@@ -44,7 +44,9 @@ def fill(link: Link) -> list[str]:
 
 
 @pytest.mark.parametrize("way", ["keys", "bucket"])
-def test_a_full_node_serves_reads_restarts_and_gets_its_space_back(on_small_disk: Cluster, way: str) -> None:
+def test_a_node_with_a_full_disk_serves_reads_restarts_and_gets_its_space_back(
+    on_small_disk: Cluster, way: str
+) -> None:
     cluster = on_small_disk
     with Link(cluster.address()) as link:
         keys = fill(link)

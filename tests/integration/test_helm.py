@@ -56,12 +56,12 @@ def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> No
         ({"settings": {"password": "in the clear"}}, "password"),
     ],
 )
-def test_the_schema_names_a_mistyped_value(values: dict[str, Any], named: str) -> None:
+def test_the_chart_schema_names_a_mistyped_value(values: dict[str, Any], named: str) -> None:
     done = helm("template", "quorate", **values)
     assert done.returncode and named in done.stderr
 
 
-def test_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chart_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = ALL_FEATURES["settings"] | {"log_format": "text", "sentinel_name": 'a"b', "value_bytes_max": 1 << 24}
     manifests = rendered(settings=settings)
     found = configured(manifests.node(0).with_settings_in(tmp_path / "quorate.toml"), monkeypatch)

@@ -38,7 +38,7 @@ def test_a_request_without_a_quorum_gets_503_and_is_reported_as_not_done(make_cl
     assert unready.json()["detail"] == "too few replicas can be reached. Not connected: n2, n3"
 
 
-def test_readyz_can_pace_a_rolling_restart(make_cluster: MakeCluster) -> None:
+def test_the_readiness_endpoint_can_pace_a_rolling_restart(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(patient=True)
     for number in (1, 2, 3):
         assert cluster.node(number).terminate() == 0
@@ -73,7 +73,7 @@ def test_a_write_with_an_unknown_outcome_gets_504(make_cluster: MakeCluster) -> 
             cluster.node(number).cont()
 
 
-def test_one_password_opens_both_ports(make_cluster: MakeCluster) -> None:
+def test_the_same_password_works_on_the_redis_and_http_ports(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(password="sesame")
     assert ask(cluster, 1, "GET", "/v1/cluster/ring").status == 401
     assert ask(cluster, 1, "GET", "/v1/cluster/ring", Authorization="Bearer sesame").status == 200

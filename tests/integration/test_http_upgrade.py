@@ -14,7 +14,7 @@ pytestmark = pytest.mark.integration
 
 
 @pytest.mark.parametrize("protocol", ["h2c", "websocket"])
-def test_a_put_that_asks_for_an_upgrade_stores_its_value(shared_cluster: Cluster, protocol: str) -> None:
+def test_a_put_with_an_upgrade_header_stores_its_value(shared_cluster: Cluster, protocol: str) -> None:
     path = f"/v1/buckets/upgrades/keys/{protocol}"
     assert ask(shared_cluster, 1, "PUT", path, b"milk", Connection="Upgrade", Upgrade=protocol).status == 204
     assert ask(shared_cluster, 2, "GET", path).body == b"milk"

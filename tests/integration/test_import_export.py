@@ -173,7 +173,7 @@ def test_an_interrupted_importer_reports_its_position(
     assert told[1:] == ["interrupted"]
 
 
-def test_an_importer_without_a_cluster_stops_with_5_and_keeps_its_journal(
+def test_an_importer_without_a_cluster_exits_with_5_and_keeps_its_journal(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     rows = package_rows(ROWS)

@@ -109,7 +109,7 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
 
 
 @pytest.mark.extended
-def test_an_idle_feed_reader_waits_at_the_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_feed_reader_long_polls_at_the_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, reads = make_cluster(3, patient=True), Mock(wraps=asynchronous_indexes.changes_command)
     monkeypatch.setattr(asynchronous_indexes, "changes_command", reads)
 

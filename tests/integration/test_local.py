@@ -92,7 +92,7 @@ def test_a_reset_removes_every_kind_of_state_and_open_clients_continue():
                 users.index("city").status()
 
 
-def test_both_sides_of_a_partition_write_and_every_node_has_both_values_after_the_heal(three):
+def test_both_sides_of_a_partition_accept_writes_and_every_node_has_both_after_healing(three):
     three.client.bucket("notes").configure(r=1, w=1)
     left, right = three.connect("n1"), three.connect("n3")
     three.partition("n3")
@@ -133,7 +133,7 @@ def test_a_restarted_node_has_the_writes_that_it_missed(three):
     assert three.connect("n2").bucket("notes").get("k", r=1).value == "missed"
 
 
-def test_data_survives_the_kill_of_all_nodes(three):
+def test_data_survives_killing_all_nodes(three):
     three.client.bucket("notes").put("k", "kept")
     three.kill()
     three.restart()
@@ -151,7 +151,7 @@ def test_a_reset_ends_all_faults_including_those_from_the_dashboard(three):
     three.client.bucket("notes").put("k", "new", w=3)
 
 
-def test_mistakes_are_refused_and_leave_the_cluster_usable(three):
+def test_invalid_calls_are_refused_and_leave_the_local_cluster_usable(three):
     for mistake in (
         lambda: three.kill("n4"),
         lambda: three.kill(3),
@@ -245,7 +245,7 @@ def test_the_nodes_stop_and_their_data_is_removed_when_the_parent_is_killed(tmp_
         assert not any(map(listens, addresses))
 
 
-def test_the_nodes_end_with_their_supervisor(monkeypatch, tmp_path):
+def test_local_nodes_exit_when_their_supervisor_does(monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with quorate.local(nodes=2) as cluster:
         cluster._process.kill()

@@ -31,7 +31,7 @@ def test_many_keys_are_written_read_and_deleted(with_each_client):
     with_each_client(scenario)
 
 
-def test_each_key_has_its_own_outcome(with_each_client):
+def test_each_key_of_a_batch_call_has_its_own_outcome(with_each_client):
     async def scenario(db, name):
         bucket = db.bucket(name)
         await bucket.configure(conflicts="none")
@@ -66,7 +66,7 @@ def test_an_invalid_argument_writes_nothing(with_each_client):
     with_each_client(scenario)
 
 
-def test_batches_go_on_when_a_node_is_killed():
+def test_batch_calls_continue_when_a_node_is_killed():
     async def main(cluster):
         options = {"timeout_ms": PATIENT_TIMEOUT_MS}
         async with (

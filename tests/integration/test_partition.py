@@ -195,7 +195,9 @@ def test_both_sides_of_a_partition_accept_writes_and_lose_none(sides: tuple[Side
 
 
 @pytest.mark.slow
-def test_both_halves_count_and_change_sets_and_every_change_remains(sides: tuple[Side, Side], split: Cluster) -> None:
+def test_counter_and_set_changes_on_both_sides_of_a_partition_all_survive(
+    sides: tuple[Side, Side], split: Cluster
+) -> None:
     """Two clients on each side, through different nodes, change the same keys at the same time."""
     left, right = sides
     every = {n: (left if n <= 2 else right).do(partial(Link, split.address(n), PASSWORD)) for n in (1, 2, 3, 4, 5)}

@@ -21,7 +21,7 @@ from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_sta
 pytestmark = pytest.mark.integration
 
 
-def test_the_newest_connection_replaces_the_older(run: Callable[[Any], None]) -> None:
+def test_a_newer_connection_from_a_peer_replaces_the_older_one(run: Callable[[Any], None]) -> None:
     """A peer whose machine lost power dials again before its old connection has timed out."""
 
     async def main() -> None:
@@ -105,7 +105,7 @@ def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], N
     run(main())
 
 
-def test_a_late_attempt_does_not_replace_a_good_connection(run: Callable[[Any], None]) -> None:
+def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Callable[[Any], None]) -> None:
     """Otherwise each replacement would look like a loss to the dialer, which would keep dialling forever."""
 
     async def main() -> None:
@@ -124,7 +124,7 @@ def test_a_late_attempt_does_not_replace_a_good_connection(run: Callable[[Any], 
 
 
 @pytest.mark.sources
-def test_when_two_nodes_dial_each_other_the_higher_numbers_connection_stays(
+def test_the_connection_of_the_higher_numbered_node_stays_when_two_nodes_dial_each_other(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If each side kept the newest one that it sees, both connections would be lost."""
@@ -190,7 +190,7 @@ def _host_and_port(member: Member) -> tuple[str, int]:
     return host, int(port)
 
 
-def test_a_member_moves_to_another_address(run: Callable[[Any], None]) -> None:
+def test_a_member_can_reconnect_from_another_address(run: Callable[[Any], None]) -> None:
     """Identity is not tied to an address."""
 
     async def main() -> None:

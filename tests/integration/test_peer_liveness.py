@@ -54,7 +54,7 @@ def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any],
     run(main())
 
 
-def test_a_stopped_process_is_noticed_and_comes_back(run: Callable[[Any], None]) -> None:
+def test_a_paused_peer_is_detected_and_reconnects_when_it_resumes(run: Callable[[Any], None]) -> None:
     """The peer's kernel keeps accepting and acknowledging data, which does not show that the process runs."""
 
     async def main() -> None:

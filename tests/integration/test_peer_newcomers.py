@@ -319,7 +319,7 @@ def moved(member: Member, elsewhere: Member) -> Member:
     return msgspec.structs.replace(member, peer_address=elsewhere.peer_address)
 
 
-def test_a_node_at_a_different_address_than_in_the_ring_dials_all_members(run: Callable[[Any], None]) -> None:
+def test_a_node_whose_address_differs_from_the_ring_dials_all_members(run: Callable[[Any], None]) -> None:
     """The test controls the node's clock, so the delayed dial of a higher-numbered member never happens."""
 
     async def main() -> None:
@@ -392,7 +392,7 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run(main())
 
 
-def test_the_passive_side_notices_the_loss_of_a_connection_that_its_peer_opened(
+def test_the_accepting_side_detects_a_lost_connection(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:

@@ -41,7 +41,7 @@ def other_cluster(identity: Identity) -> Identity:
         ),
     ],
 )
-def test_a_refused_peer_is_told_why_and_both_log_it_once(
+def test_a_refused_peer_receives_the_reason_and_both_sides_log_it_once(
     run: Callable[[Any], None], changes: dict[str, Any], reason: str
 ) -> None:
     """The test advances the clock manually, so that many attempts pass quickly."""

@@ -111,7 +111,7 @@ def test_messages_that_exceed_one_frame_are_split(run: Callable[[Any], None]) ->
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_nagle_is_off_at_both_ends(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nagles_algorithm_is_off_at_both_ends(run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch) -> None:
     handles: list[Any] = []
     original = TcpTransport.connection_opened
 
@@ -144,7 +144,7 @@ class Script:
         return None if message.id % 2 else 0.0
 
 
-def test_faults_lose_and_delay_messages(run: Callable[[Any], None]) -> None:
+def test_injected_faults_drop_and_delay_messages(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both, by_hand = members(), ManualTime()
         low, high = Peer(1, both), Peer(2, both)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.integration
 EVENTS = 2_500
 
 
-def test_a_range_is_complete_while_a_node_is_down(make_cluster: MakeCluster) -> None:
+def test_a_range_read_is_complete_while_a_node_is_down(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, patient=True)
 
     async def write(numbers: range) -> None:

@@ -96,7 +96,7 @@ def fill(redis: Redis) -> None:
         redis.expire(key, 5_000)
 
 
-def test_all_types_arrive_and_a_second_run_catches_up(
+def test_all_redis_types_are_imported_and_a_second_run_copies_the_changes(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
     (redis, port), copy = start_redis(), client_of(shared_cluster)
@@ -155,13 +155,13 @@ def test_an_interrupted_import_of_a_redis_cluster_resumes(
     assert client_of(shared_cluster).mget(keys) == [key.encode() for key in keys]
 
 
-def test_a_cluster_is_not_copied_onto_itself(shared_cluster: Cluster, run_import: Import) -> None:
+def test_a_cluster_cannot_be_imported_into_itself(shared_cluster: Cluster, run_import: Import) -> None:
     code, error = run_import(f"redis://{shared_cluster.address(2)}")
     assert code == 1
     assert "quorate export" in error
 
 
-def test_writes_with_an_unknown_outcome_are_not_doubled(
+def test_imported_writes_with_an_unknown_outcome_are_not_applied_twice(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     redis, port = start_redis()
@@ -184,7 +184,7 @@ def test_writes_with_an_unknown_outcome_are_not_doubled(
     assert client_of(shared_cluster).lrange("queue:a", 0, -1) == [b"x", b"y"]
 
 
-def test_collections_with_large_members_arrive(
+def test_collections_with_large_members_are_imported(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
     (redis, port), values = start_redis(), [b"%05d" % number * 45_000 for number in range(40)]
@@ -197,7 +197,7 @@ def test_collections_with_large_members_arrive(
     assert (copy.hget("heavy:hash", "39"), copy.lindex("heavy:list", 39)) == (values[39], values[39])
 
 
-def test_the_copy_stays_if_redis_restarts_without_its_data(
+def test_imported_data_stays_if_redis_restarts_empty(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (redis, port), (_, empty_port) = start_redis(), start_redis()
@@ -216,7 +216,7 @@ def test_the_copy_stays_if_redis_restarts_without_its_data(
     assert "--restart" in error
 
 
-def test_a_cache_that_is_nearly_full_loses_no_key(
+def test_importing_from_a_nearly_full_redis_cache_evicts_no_key(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
     """Redis counts unread replies as used memory. Each type here has more bytes than are free."""
@@ -243,7 +243,7 @@ def after_the_first_batch(monkeypatch: pytest.MonkeyPatch, change: Callable[[], 
     monkeypatch.setattr(Copier, "copy", copying)
 
 
-def test_the_copy_of_an_evicted_key_stays(
+def test_an_imported_key_stays_after_redis_evicts_the_original(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     redis, port = start_redis("--maxmemory-policy", "allkeys-lru")
@@ -266,7 +266,9 @@ def test_no_database_is_left_out_silently(
     assert run_import(f"redis://127.0.0.1:{port}/0")[1]["other_databases"] == [5]
 
 
-def test_a_replica_without_its_primary_is_refused(start_redis: StartRedis, run_import: Import) -> None:
+def test_importing_from_a_redis_replica_without_its_primary_is_refused(
+    start_redis: StartRedis, run_import: Import
+) -> None:
     _, port = start_redis("--replicaof", "127.0.0.1", str(free_ports(1)[0]))
     code, error = run_import(f"redis://127.0.0.1:{port}")
     assert code == 5 and "REPLICAOF NO ONE" in error
@@ -288,7 +290,9 @@ def test_tls_errors_name_the_option_that_helps(start_redis: StartRedis, run_impo
 
 
 @pytest.mark.needs("redis-server-8")
-def test_fields_keep_their_ttls(shared_cluster: Cluster, start_redis: StartRedis, run_import: Import) -> None:
+def test_imported_hash_fields_keep_their_ttls(
+    shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
+) -> None:
     (source, port), target = start_redis(program="redis-server-8"), client_of(shared_cluster)
     retry_until_success(shared_cluster, "bucket", "set", "tokens", "conflicts=none")
     source.hset("tokens:eve", mapping={"phone": "p", "laptop": "l"})
@@ -298,7 +302,7 @@ def test_fields_keep_their_ttls(shared_cluster: Cluster, start_redis: StartRedis
     target.delete("tokens:eve")
 
 
-def test_function_libraries_arrive_or_are_reported(
+def test_function_libraries_are_imported_or_reported_as_skipped(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
     (redis, port), copy = start_redis(), client_of(shared_cluster)

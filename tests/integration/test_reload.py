@@ -14,22 +14,22 @@ import pytest
 import redis
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, NodeProcess, free_base_port, run_cli
-from tests.integration.configured_node import Configured
+from tests.integration.configured_node import ConfiguredNode
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[Configured]:
-    made = Configured(tmp_path)
+def node(tmp_path: Path) -> Iterator[ConfiguredNode]:
+    made = ConfiguredNode(tmp_path)
     made.process.start()
     made.process.wait_for("ready")
     yield made
     made.process.close()
 
 
-def test_limits_host_names_and_log_settings_change_immediately(node: Configured) -> None:
+def test_limits_host_names_and_log_settings_change_immediately(node: ConfiguredNode) -> None:
     assert node.put(2_000) == 204
     assert node.put(1, "kv.example.org") == 421
     node.reload(
@@ -44,7 +44,7 @@ def test_limits_host_names_and_log_settings_change_immediately(node: Configured)
     assert "value_bytes_max must be from" in node.process.log().splitlines()[-1]
 
 
-def test_another_zone_or_weight_is_reported_with_its_command(node: Configured) -> None:
+def test_a_reload_reports_a_changed_zone_or_weight_with_the_command_that_applies_it(node: ConfiguredNode) -> None:
     node.reload('zone = "b"\nweight = 2\n', "To apply this, run `quorate weight n1 2`")
     text = "has zone b, and the cluster has ''. To apply this, run `quorate relocate n1 --zone=b`"
     assert text in node.process.log()
@@ -62,14 +62,14 @@ def test_another_zone_or_weight_is_reported_with_its_command(node: Configured) -
     assert "To apply this" not in node.process.log()[before:]
 
 
-def test_settings_that_need_a_restart_are_reported_at_each_reload(node: Configured) -> None:
+def test_settings_that_need_a_restart_are_reported_at_each_reload(node: ConfiguredNode) -> None:
     wanted = "cache_bytes_max = 200000000\n"
     node.reload(wanted, "restart the node to change cache_bytes_max")
     node.reload(wanted + "clock_skew_max_ms = 5000\n", "changed clock_skew_max_ms to 5000; restart the node to change")
     node.reload("clock_skew_max_ms = 5000\n", "read the configuration again: nothing has changed")
 
 
-def test_clients_can_change_the_settings_that_a_reload_changes(node: Configured) -> None:
+def test_clients_can_change_the_settings_that_a_reload_changes(node: ConfiguredNode) -> None:
     assert node.put(2_000) == 204
     with redis.Redis(port=int(node.client_address.rpartition(":")[2]), decode_responses=True) as client:
         client.config_set("value_bytes_max", 1024, "http_hosts", "kv.example.org,b")
@@ -92,7 +92,7 @@ def test_clients_can_change_the_settings_that_a_reload_changes(node: Configured)
 
 
 @pytest.mark.parametrize("bad", ["value_bytes_max = 2\n", "valu_bytes_max = 2048\n", "value_bytes_max = \n"])
-def test_reloading_a_bad_file_changes_nothing(node: Configured, bad: str) -> None:
+def test_reloading_a_bad_file_changes_nothing(node: ConfiguredNode, bad: str) -> None:
     node.reload('log_format = "json"\n' + bad, "the configuration was not changed: ")
     assert node.put(2_000) == 204
     assert not node.process.log().splitlines()[-1].startswith("{")
@@ -113,7 +113,7 @@ def test_a_reload_signal_without_a_config_file_is_harmless(tmp_path: Path) -> No
 
 
 def test_all_workers_reload_the_config_file(tmp_path: Path) -> None:
-    host = Configured(tmp_path, "--workers", "2")
+    host = ConfiguredNode(tmp_path, "--workers", "2")
     host.process._command.remove("--attached")
     try:
         host.process.start()
@@ -127,7 +127,7 @@ def test_all_workers_reload_the_config_file(tmp_path: Path) -> None:
 
 def test_a_node_stops_cleanly_when_its_terminal_is_closed(tmp_path: Path) -> None:
     """The terminal sends the same signal."""
-    node = Configured(tmp_path)
+    node = ConfiguredNode(tmp_path)
     terminal, end = pty.openpty()
     takes_it = (
         "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); os.execv(sys.argv[1], sys.argv[1:])"

@@ -33,7 +33,7 @@ def is_refused(write: Callable[[], object]) -> bool:
     return caught.type is not quorate.OutcomeUnknown
 
 
-def test_without_replicas_puts_are_accepted_and_removals_are_refused(make_cluster: MakeCluster) -> None:
+def test_puts_are_accepted_and_removals_are_refused_while_all_replicas_are_down(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(5)
     with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
         context = db.bucket("b").put("k", "old")

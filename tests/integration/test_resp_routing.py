@@ -46,7 +46,7 @@ def test_a_client_without_a_slot_map_has_its_requests_forwarded(five: Cluster) -
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_is_never_forwarded(five: Cluster, protocol: int) -> None:
+def test_requests_from_redis_py_are_never_forwarded(five: Cluster, protocol: int) -> None:
     before = forwards(five)
     with RedisCluster(host="127.0.0.1", port=port(five, 2), protocol=protocol) as client:
         for number in range(KEYS):
@@ -84,7 +84,7 @@ def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None
 
 
 @pytest.mark.needs("redis-benchmark")
-def test_redis_benchmark_is_never_forwarded(five: Cluster) -> None:
+def test_requests_from_redis_benchmark_are_never_forwarded(five: Cluster) -> None:
     before, requests = forwards(five), 2000
     subprocess.run(
         ["redis-benchmark", "--cluster", "-p", str(port(five, 3)), "-t", "set,get", "-n", str(requests), "-c", "10",

@@ -8,7 +8,7 @@ import pytest
 from redis.cluster import RedisCluster
 
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file
-from tests.background_load import BackgroundClients, Repeated
+from tests.background_load import BackgroundClients, RepeatedCalls
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster, run_cli
 from tests.settled import eventually
 
@@ -34,7 +34,7 @@ def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> No
     with (
         BackgroundClients(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users,
         foreign,
-        Repeated(use_redis_py) as others,
+        RepeatedCalls(use_redis_py) as others,
     ):
         users.wait_for(100)
         others.go_on()
@@ -58,7 +58,7 @@ def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> No
         cluster.restart(number)
 
 
-def test_a_member_that_is_down_is_waited_for_and_can_be_left_behind(cluster: Cluster) -> None:
+def test_a_secret_rotation_waits_for_a_member_that_is_down_or_leaves_it_behind(cluster: Cluster) -> None:
     cluster.node(3).terminate()
     waiting = cluster.cli("secret", "rotate", "--timeout", "1")
     assert waiting.returncode == 5 and b"still needed by n3" in waiting.stdout, waiting

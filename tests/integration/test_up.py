@@ -85,7 +85,7 @@ def test_nodes_do_not_outlive_the_process_that_started_them(up: Callable[..., Up
         wait_until_gone(pid)
 
 
-def test_a_second_interrupt_kills_the_nodes(up: Callable[..., UpProcess]) -> None:
+def test_a_second_ctrl_c_kills_the_nodes(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     os.kill(running.pids["n1"], signal.SIGSTOP)  # The paused node will never exit on its own.
@@ -125,7 +125,7 @@ def test_up_suggests_commands_to_try(tmp_path: Path) -> None:
     assert all(line.startswith("n1 │ ") for line in log.splitlines() if line[:1] == "n")
 
 
-def test_local_nodes_are_controlled_through_any_of_them(up: Callable[..., UpProcess]) -> None:
+def test_any_local_node_can_control_the_others(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "3")
     addresses = running.wait_for("ready")["nodes"]
 

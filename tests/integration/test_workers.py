@@ -86,7 +86,7 @@ def host_lines(address: str) -> list[list[str]]:
     return [line.split() for line in lines if line.startswith(" n") and "127.0.0.1" in line]
 
 
-def test_workers_are_started_watched_stopped_and_resumed_as_one(host: Callable[..., Host]) -> None:
+def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[..., Host]) -> None:
     port = free_base_port()
     first = host("--name", "n7", "--workers", "3", "--new-cluster", "--partitions", "16", *listen(port))
     addresses = first.wait_ready()
@@ -155,7 +155,7 @@ def test_a_host_joins_in_one_plan_and_exits_after_it_has_left(
 
 
 @pytest.mark.slow
-def test_each_node_of_up_is_a_host_with_its_workers(up: Callable[..., UpProcess]) -> None:
+def test_each_node_of_quorate_up_is_a_host_with_its_own_workers(up: Callable[..., UpProcess]) -> None:
     port = free_base_port()
     running = up(port, "--nodes", "3", "--workers", "2")
     nodes = running.wait_for("ready")["nodes"]

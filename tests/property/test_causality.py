@@ -88,7 +88,7 @@ def test_replicas_that_exchanged_everything_hold_the_same_bytes(history: list[St
 
 @law_settings
 @given(steps, st.booleans(), st.data())
-def test_sync_is_commutative_associative_and_idempotent(
+def test_merging_records_is_commutative_associative_and_idempotent(
     history: list[Step], last_write_wins: bool, data: st.DataObject
 ) -> None:
     _, records = run_history(history, last_write_wins=last_write_wins)
@@ -108,7 +108,9 @@ def test_sync_is_commutative_associative_and_idempotent(
 
 @law_settings
 @given(steps, st.data())
-def test_sync_returns_its_input_object_if_the_result_equals_it(history: list[Step], data: st.DataObject) -> None:
+def test_merging_two_records_returns_an_input_object_if_the_result_equals_it(
+    history: list[Step], data: st.DataObject
+) -> None:
     _, records = run_history(history, last_write_wins=False)
     if not records:
         return
@@ -136,7 +138,9 @@ def any_records(draw: st.DrawFn) -> Record:
 
 @law_settings
 @given(any_records(), any_records(), any_records())
-def test_sync_unites_the_known_writes_and_the_overwritten_writes(a: Record, b: Record, c: Record) -> None:
+def test_merging_two_records_unites_their_known_writes_and_their_overwritten_writes(
+    a: Record, b: Record, c: Record
+) -> None:
     def known(record: Record) -> set[Dot]:
         return {(actor, number) for actor, last in record.clock.items() for number in range(1, last + 1)}
 

@@ -14,9 +14,9 @@ from tests.property.transition_model import (
     STATES_MAX,
     Model,
     PlantedBugs,
-    chain,
     explore,
     planted,
+    ring_chain,
     run_random_schedule,
 )
 
@@ -44,7 +44,7 @@ def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
     sets: list[tuple[int, ...]], quorums: list[Quorum], aborted: tuple[int, ...]
 ) -> None:
     """No read under any ring version misses a write under any other."""
-    rings = chain(*sets, aborted=aborted)
+    rings = ring_chain(*sets, aborted=aborted)
     model = Model(rings, quorums)
     for version in range(len(rings)):
         wrong, last = explore(model, (version,), STATES_MAX)
@@ -73,7 +73,7 @@ def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
 )
 def test_each_planted_bug_in_changing_properties_is_found(mistakes: PlantedBugs, quorums: list[Quorum]) -> None:
     """With one filled replica, source or confirmation fewer, a read misses a write."""
-    model = Model(chain(ALL, ALL), quorums, mistakes)
+    model = Model(ring_chain(ALL, ALL), quorums, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
@@ -87,7 +87,7 @@ def test_no_random_schedule_loses_a_write_while_members_and_properties_change() 
         for members in sets:
             n = rng.randrange(1, len(members) + 1)
             terms.append(Quorum(n, rng.randrange(1, n + 1), rng.randrange(1, n + 1)))
-        rings = chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
+        rings = ring_chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
         model = Model(rings, terms)
         for _ in range(150):
             wrong, last = run_random_schedule(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 200)

@@ -30,7 +30,9 @@ def collection(members: int, without: int = -1) -> bytes:
 )
 @example([], [])
 @example([999], [(999, b"")])
-def test_edits_turn_the_first_record_into_the_second(removed: list[int], replaced: list[tuple[int, bytes]]) -> None:
+def test_computed_edits_turn_the_first_record_into_the_second(
+    removed: list[int], replaced: list[tuple[int, bytes]]
+) -> None:
     rows = [b"row %04d with some text that is not alike %d;" % (row, row * row) for row in range(1_000)]
     before = b"".join(rows)
     for row, text in replaced:
@@ -67,6 +69,6 @@ def test_a_change_too_large_for_one_message_is_not_sent_as_edits() -> None:
 
 
 @pytest.mark.parametrize("edits", [((3, 2, b""),), ((0, 9, b""),), ((2, 3, b""), (1, 4, b""))])
-def test_edits_that_are_not_in_order_are_refused(edits: tuple[tuple[int, int, bytes], ...]) -> None:
+def test_edits_that_are_out_of_order_are_refused(edits: tuple[tuple[int, int, bytes], ...]) -> None:
     with pytest.raises(PeerError, match="out of order"):
         apply_edits(b"before", edits)

@@ -310,7 +310,7 @@ def test_a_counter_that_is_reset_elsewhere_and_keeps_expiring_stays_small() -> N
     [pytest.param(10, 370, marks=pytest.mark.extended), (100, 60), (1_000, 30), (60_000, 5)],
 )
 @pytest.mark.extended
-def test_a_rate_limiter_stays_small(lifetime_ms: int, elements_max: int, writers: int) -> None:
+def test_the_record_of_a_rate_limiter_key_stays_small(lifetime_ms: int, elements_max: int, writers: int) -> None:
     replicas = [Replica(number + 1, Rules()) for number in range(writers)]
     for step in range(1, 600):
         now_ms, copies = 100_000 + step * lifetime_ms, [replica.record for replica in replicas]
@@ -401,7 +401,7 @@ def test_a_write_whose_reset_markers_do_not_fit_is_refused(change: Change, apart
     assert there.write(1_001, change), "an actor needs no marks for its own sums"
 
 
-def test_too_many_counters_are_removed_exactly_in_batches() -> None:
+def test_counters_beyond_the_record_limit_are_removed_exactly_in_batches() -> None:
     there, here, fields = with_too_many_counters()
     half = len(fields) // 2
     here.write(1_001, *[Change(REMOVE, field) for field in fields[:half]])
@@ -448,7 +448,7 @@ def test_a_ttl_change_leaves_room_in_the_record_for_the_following_delete() -> No
     assert totals(got(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
 
 
-def test_a_reset_stays_exact_however_late_the_other_side_returns() -> None:
+def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_returns() -> None:
     away, here = Replica(1, Rules()), Replica(2, Rules())
     away.write(1_000, Change(ADD, FIELDS[0], 50))
     here.record = away.record

@@ -207,7 +207,9 @@ def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
         who_is_lost_need_not_have_heard_of_all,
     ],
 )
-def test_each_check_of_a_voters_memory_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
+def test_each_check_of_a_voters_remembered_state_is_needed_for_safety(
+    monkeypatch: Monkey, plant: Callable[[Monkey], None]
+) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="voted upon this forced ring"):
         explore()

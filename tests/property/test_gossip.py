@@ -213,7 +213,7 @@ def test_invalid_gossip_is_not_stored_and_breaks_nothing(
 
 @examples(50)
 @given(st.binary(max_size=200), st.integers(0, 80), st.integers(0, 255))
-def test_a_damaged_state_decodes_to_a_valid_state_or_is_refused(junk: bytes, place: int, byte: int) -> None:
+def test_a_damaged_gossip_state_decodes_to_a_valid_state_or_is_refused(junk: bytes, place: int, byte: int) -> None:
     damaged = bytearray(encode_state(MemberState(2, uuid(2), 5, 0, facts(2))))
     damaged[place % len(damaged)] = byte
     gossip = node(1, EVERYONE)

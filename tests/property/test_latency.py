@@ -18,7 +18,7 @@ from tests.sampling import examples
     start_ms=st.sampled_from([0.2, 10.0, 2_000.0]),
     seed=st.integers(0, 1_000),
 )
-def test_the_estimate_converges_to_the_95th_percentile_from_any_start(
+def test_the_latency_estimate_converges_to_the_95th_percentile_from_any_start(
     scale_ms: float, spread: float, start_ms: float, seed: int
 ) -> None:
     rng = random.Random(seed)

@@ -19,7 +19,7 @@ steps = st.lists(
 
 @examples(30)
 @given(steps)
-def test_each_key_appears_once_with_all_its_copies_merged(steps: list[tuple[bytes, int, int]]) -> None:
+def test_merged_streams_yield_each_key_once_with_all_its_copies_merged(steps: list[tuple[bytes, int, int]]) -> None:
     """Each step is a put at one store or, if a second store is named, a message from that store to the first."""
     keys: dict[bytes, PureReplicas] = {}
     for key, source, target in steps:

@@ -188,7 +188,7 @@ def test_an_unauthenticated_peer_gets_only_a_small_frame_buffer() -> None:
     assert not endpoint.connection.ended and kept < 16 * KIB
 
 
-def test_a_body_that_declares_more_than_it_holds_allocates_nothing() -> None:
+def test_a_frame_that_declares_more_bytes_than_it_holds_allocates_nothing() -> None:
     endpoint = authenticated()
     tracemalloc.start()
     try:
@@ -199,7 +199,7 @@ def test_a_body_that_declares_more_than_it_holds_allocates_nothing() -> None:
     assert endpoint.connection.ended and peak < MIB
 
 
-def test_a_slow_handshake_is_cut_off() -> None:
+def test_a_slow_handshake_is_disconnected() -> None:
     """A slowloris sends one byte a second, which must not extend the deadline."""
     endpoint, hello = Endpoint(), frame(dialing_peer().start() or b"")
     for second in range(HANDSHAKE_TIMEOUT_MS // 1000):

@@ -17,7 +17,7 @@ holdings = st.dictionaries(st.sampled_from(KEYS), st.integers(1, 3))
 
 @examples(30)
 @given(asker=holdings, answerer=holdings, covered=st.sampled_from([b"", *KEYS]))
-def test_exactly_the_differing_records_are_transferred(
+def test_a_comparison_transfers_exactly_the_differing_records(
     asker: dict[bytes, int], answerer: dict[bytes, int], covered: bytes
 ) -> None:
     comparison = Comparison(sorted(asker.items()))
@@ -31,7 +31,7 @@ def test_exactly_the_differing_records_are_transferred(
 
 @examples(30)
 @given(one=holdings, other=holdings, cuts=st.lists(st.sampled_from(KEYS)))
-def test_any_split_into_ranges_brings_both_replicas_to_the_union(
+def test_any_split_into_key_ranges_brings_both_replicas_to_the_union(
     one: dict[bytes, int], other: dict[bytes, int], cuts: list[bytes]
 ) -> None:
     """The merged record is modelled by the larger digest. After all ranges, both replicas hold the same."""
@@ -61,7 +61,9 @@ def test_any_split_into_ranges_brings_both_replicas_to_the_union(
         ([b"a", b"c"], b"", b"b"),
     ],
 )
-def test_a_listing_out_of_order_or_out_of_range_is_refused(entries: list[bytes], after: bytes, upto: bytes) -> None:
+def test_a_key_listing_that_is_out_of_order_or_out_of_range_is_refused(
+    entries: list[bytes], after: bytes, upto: bytes
+) -> None:
     with pytest.raises(PeerError):
         check_listing([(key, 1) for key in entries], after, upto)
 
@@ -71,7 +73,7 @@ names = st.binary(min_size=1, max_size=3).filter(lambda name: not set(name) & {0
 
 @examples(30)
 @given(bucket=names, other=names, key=st.binary(min_size=1, max_size=2), partition=st.integers(0, 300))
-def test_the_bounds_of_a_bucket_hold_its_keys_and_no_others(
+def test_the_key_bounds_of_a_bucket_cover_its_keys_and_no_others(
     bucket: bytes, other: bytes, key: bytes, partition: int
 ) -> None:
     after, upto = bounds_of_bucket(partition, bucket)

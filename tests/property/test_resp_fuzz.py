@@ -122,7 +122,7 @@ def test_any_bytes_get_well_formed_replies(data: bytes, cuts: list[int], passwor
 
 @examples(50)
 @given(st.lists(commands, min_size=1, max_size=10), st.integers(0, 10_000), st.integers(0, 255))
-def test_a_flipped_byte_does_no_harm(stream: list[bytes], at: int, byte: int) -> None:
+def test_a_flipped_byte_in_a_request_does_not_harm_the_server(stream: list[bytes], at: int, byte: int) -> None:
     data = bytearray(b"".join(stream))
     data[at % len(data)] = byte
     session = Session()

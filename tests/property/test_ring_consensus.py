@@ -136,7 +136,7 @@ def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch
 
 
 @pytest.mark.parametrize("block", first_of(range(16)))
-def test_random_faults_decide_one_ring_per_version_and_every_command_finishes(block: int) -> None:
+def test_under_random_faults_each_version_has_one_ring_and_every_command_finishes(block: int) -> None:
     wipes = sum(run_schedule(seed).wipes for seed in range(block * 25, block * 25 + 25))
     assert wipes > 2, "disks were lost"
 

@@ -29,10 +29,10 @@ from tests.property.transition_model import (
     STATES_MAX,
     Model,
     PlantedBugs,
-    chain,
     explore,
     member,
     planted,
+    ring_chain,
     ring_of,
     run_random_schedule,
 )
@@ -59,11 +59,11 @@ SMALL = [
 
 
 @pytest.mark.parametrize(("sets", "quorum", "aborted"), SMALL)
-def test_no_order_of_events_loses_a_write(
+def test_no_order_of_events_in_a_ring_transition_loses_a_write(
     sets: list[tuple[int, ...]], quorum: Quorum, aborted: tuple[int, ...]
 ) -> None:
     """One write by a coordinator of any version, with all other events in any order. No read can miss it."""
-    rings = chain(*sets, aborted=aborted)
+    rings = ring_chain(*sets, aborted=aborted)
     model = Model(rings, quorum)
     for version in range(len(rings)):
         wrong, last = explore(model, (version,), STATES_MAX)
@@ -82,7 +82,7 @@ def test_no_order_of_events_loses_a_write(
 def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
     sets: list[tuple[int, ...]], quorums: list[Quorum]
 ) -> None:
-    rings = chain(*sets, awaits=True)
+    rings = ring_chain(*sets, awaits=True)
     assert len(rings) == 5
     for version in range(len(rings)):
         wrong, last = explore(Model(rings, quorums), (version,), STATES_MAX)
@@ -107,12 +107,12 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
 )
 def test_each_planted_bug_is_found(mistakes: PlantedBugs) -> None:
     """Every part of the rule is needed, down to the last confirmation and the last source."""
-    model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
-def test_a_copy_that_was_filled_for_an_aborted_plan_is_not_complete() -> None:
-    rings = chain((1, 2), (3, 1), (3, 1), aborted=(0,))
+def test_a_copy_made_for_an_aborted_plan_does_not_count_as_complete() -> None:
+    rings = ring_chain((1, 2), (3, 1), (3, 1), aborted=(0,))
     wrong, _ = explore(Model(rings, Quorum(2, 2, 1), PlantedBugs(stale_fill=True)), (0,), STATES_MAX)
     assert "misses the write" in wrong
     assert explore(Model(rings, Quorum(2, 2, 1)), (0,), STATES_MAX)[0] == ""
@@ -127,7 +127,7 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
     finished = 0
     for _ in range(50):
         sets = rng.choice(LARGE)
-        rings = chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
+        rings = ring_chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
         model = Model(rings, rng.choice(QUORUMS))
         for _ in range(300):
             writes = tuple(rng.randrange(len(rings)) for _ in range(3))
@@ -140,14 +140,14 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
 @pytest.mark.parametrize("mistakes", [PlantedBugs(one_source=True), PlantedBugs(confirmations_short=1)], ids=planted)
 def test_random_schedules_also_find_the_planted_bugs(mistakes: PlantedBugs) -> None:
     rng = Random(6)
-    model = Model(chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT, mistakes)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT, mistakes)
     assert any(run_random_schedule(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
 
 
 @pytest.mark.parametrize("quorum", [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
 def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) -> None:
     """Node 3 acknowledged a write and never returned. With W = 1, the operator accepts that the write may be lost."""
-    model = Model(chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
     for version in range(4):
         if version == 0 and quorum.w == 1:
             continue
@@ -155,10 +155,10 @@ def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) 
         assert wrong == "" and last == 3, wrong
 
 
-def test_a_dead_member_is_awaited_where_needed_unless_it_is_declared_stopped() -> None:
-    waits = Model(chain((1, 2, 3), (4, 1, 2)), Quorum(3, 3, 1), dead=3)
+def test_a_plan_waits_for_a_needed_dead_member_unless_it_is_declared_stopped() -> None:
+    waits = Model(ring_chain((1, 2, 3), (4, 1, 2)), Quorum(3, 3, 1), dead=3)
     assert explore(waits, (1,), STATES_MAX) == ("", 1)
-    goes_on = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT, dead=3)
+    goes_on = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT, dead=3)
     assert explore(goes_on, (1,), STATES_MAX) == ("", 3)
 
 
@@ -175,7 +175,7 @@ def test_the_check_for_advancing_a_plan_matches_its_definition(data: st.DataObje
     before = tuple(data.draw(st.lists(st.integers(1, 6), min_size=n, max_size=n, unique=True)))
     after = tuple(data.draw(st.lists(st.integers(1, 6), min_size=n, max_size=n, unique=True)))
     stopped = data.draw(st.lists(st.sampled_from(before), max_size=1))
-    ring = chain(before, after, stopped=tuple(stopped))[data.draw(st.sampled_from([1, 2]))]
+    ring = ring_chain(before, after, stopped=tuple(stopped))[data.draw(st.sampled_from([1, 2]))]
     transition = ring.transition
     assert transition is not None
     placements = JointPlacements(ring)
@@ -207,7 +207,7 @@ def test_a_filled_replica_has_read_from_every_possible_write_quorum(data: st.Dat
     w = data.draw(st.integers(1, n))
     before = tuple(range(1, n + 1))
     stopped = data.draw(st.lists(st.sampled_from(before), max_size=n, unique=True))
-    placed = JointPlacements(chain(before, (9, *before[1:]))[1]).of(0, n)
+    placed = JointPlacements(ring_chain(before, (9, *before[1:]))[1]).of(0, n)
     compared = [node for node in data.draw(st.lists(st.sampled_from(before), unique=True)) if node not in stopped]
     down = data.draw(st.lists(st.sampled_from(before), unique=True))
     awaited = sources_awaited(placed.sides[0], compared, stopped, down, [Quorum(n, 1, w)])

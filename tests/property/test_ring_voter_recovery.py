@@ -210,7 +210,9 @@ def proposers_hide_their_attempts(monkeypatch: Monkey) -> None:
 @pytest.mark.parametrize(
     "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, proposers_hide_their_attempts]
 )
-def test_each_condition_for_voting_again_is_needed(monkeypatch: Monkey, plant: Callable[[Monkey], None]) -> None:
+def test_each_condition_for_a_wiped_voter_to_vote_again_is_needed(
+    monkeypatch: Monkey, plant: Callable[[Monkey], None]
+) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="two rings"):
         explore()

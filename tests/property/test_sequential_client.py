@@ -56,7 +56,7 @@ def redis(before: Any, command: str, name: bytes, number: int) -> tuple[Any, Any
 
 
 @pytest.mark.parametrize("seed", first_of(range(60), 8))
-def test_each_reply_matches_redis(seed: int) -> None:
+def test_a_sequential_client_gets_the_same_replies_as_from_redis(seed: int) -> None:
     rng = Random(seed)
     cluster = SmallCluster()
     for ports in cluster.ports.values():

@@ -46,7 +46,7 @@ def one_of(*values: float) -> Draw:
 
 
 @given(st.integers(2, 5).flatmap(lambda n: st.tuples(*(st.lists(times, min_size=n, max_size=n) for _ in range(3)))))
-def test_the_lag_is_the_time_until_a_read_sees_the_write(drawn: tuple[list[int], list[int], list[int]]) -> None:
+def test_staleness_lag_is_the_time_until_a_read_sees_the_write(drawn: tuple[list[int], list[int], list[int]]) -> None:
     """The brute force does not use lags: it inspects every replica at the moment that the read arrives."""
     visible, back, arrives = drawn
     n = len(visible)
@@ -224,7 +224,7 @@ def test_both_one_way_delays_add_up_to_the_round_trip(delays: list[tuple[float, 
         assert home(chance) == pytest.approx(1.0 + backs[place], rel=0.13, abs=0.02)
 
 
-def test_measurements_are_forgotten_after_two_generations() -> None:
+def test_latency_measurements_are_forgotten_after_two_periods() -> None:
     book = OneWayLatencies(0.0)
     age = STALENESS_GENERATION_MS
     book.observe(2, False, 1.0, 0.0, 10.0)
@@ -261,7 +261,7 @@ def test_without_reads_no_read_wait_is_reported() -> None:
     assert found[1, 2]["write_wait_ms"]["p50"] == pytest.approx(10.0, rel=0.13)
 
 
-def test_a_read_waits_for_the_slowest_replica_that_it_asks() -> None:
+def test_the_estimated_read_wait_is_that_of_the_slowest_replica_asked() -> None:
     """One replica answers after 2 ms and the other after 40: r = 2 asks either, r = 3 both."""
     quick, slow = (Link(one_of(1.0), one_of(1.0), one_of(half), one_of(half)) for half in (1.0, 20.0))
     trials = Trials(one_of(0.0), [[quick, slow]], random.Random(1).random)

@@ -16,7 +16,9 @@ events = st.lists(st.tuples(st.sampled_from([*REPLICAS, 9]), st.booleans()), max
 
 @examples(30)
 @given(needed=st.integers(1, 5), history=events)
-def test_a_put_is_decided_once_and_agrees_with_the_full_history(needed: int, history: list[tuple[int, bool]]) -> None:
+def test_a_put_tally_decides_once_and_agrees_with_the_full_history(
+    needed: int, history: list[tuple[int, bool]]
+) -> None:
     tally = PutTally(needed, REPLICAS[0], REPLICAS[1:])
     first: dict[int, bool] = {}
     verdicts = []

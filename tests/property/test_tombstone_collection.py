@@ -65,7 +65,7 @@ def test_collection_removes_only_dead_siblings_and_keeps_the_version_vector(
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_replicas_converge_whichever_collects_first(records: list[Record], horizon_ms: int) -> None:
+def test_replicas_converge_whichever_collects_a_tombstone_first(records: list[Record], horizon_ms: int) -> None:
     """Replicas collect before or after a merge, on one side or on both. Once all have collected, they are identical."""
     for left in records:
         for right in records:
@@ -83,7 +83,7 @@ def test_replicas_converge_whichever_collects_first(records: list[Record], horiz
 
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
-def test_collecting_revives_no_value(records: list[Record], horizon_ms: int) -> None:
+def test_collecting_tombstones_revives_no_value(records: list[Record], horizon_ms: int) -> None:
     for left in records:
         for right in records:
             shorter = after_collection(left, horizon_ms)
@@ -257,7 +257,7 @@ def happens(world: CollectionModel, steps: list[tuple[int, int, int, int]]) -> N
         world.step(*step)
 
 
-def test_without_the_quiet_time_a_late_read_repair_revives_a_deleted_value() -> None:
+def test_without_the_quiet_period_a_late_read_repair_revives_a_deleted_value() -> None:
     """The model shows why the safeguard is needed: the proof alone is not enough."""
     proven = [*LAGGARD, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *REMOVED_AND_DELIVERED]
     with pytest.raises(AssertionError, match="a deleted value is back"):

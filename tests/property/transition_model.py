@@ -91,7 +91,7 @@ def ring_of(replicas: tuple[int, ...], version: int = 1) -> StagedRing:
     return StagedRing("c" * 32, version, members, [replicas[0]], last_number=9)
 
 
-def chain(
+def ring_chain(
     *sets: tuple[int, ...], aborted: tuple[int, ...] = (), stopped: tuple[int, ...] = (), awaits: bool = False
 ) -> list[StagedRing]:
     """The versions that lead from one set of replicas to the next; those plans are `aborted` whose index is given.

@@ -45,7 +45,7 @@ def test_overwrites_and_locks_survive_the_migration_from_level_9_ballots(nodes):
         assert db.get("locks:lock") == b"second"
 
 
-def test_a_plan_that_adds_a_region_ends_after_the_migration(nodes):
+def test_a_plan_that_adds_a_region_finishes_after_the_migration(nodes):
     """The plan waits for a newcomer that is stopped. Afterwards, the previous release can join and return."""
     region, change = 'region = "west"', json.dumps({"kind": "join", "node": "n2"})
     nodes.launch(SECOND, 1, settings='region = "east"\npartitions = 16')
@@ -80,7 +80,7 @@ def test_no_new_node_joins_a_cluster_of_a_lower_level(nodes, release):
     assert not nodes.ask("KV.MEMBERS")["candidates"]
 
 
-def test_after_the_previous_release_has_raised_the_level_old_cluster_files_still_work(nodes):
+def test_old_cluster_files_still_work_after_the_previous_release_has_raised_the_level(nodes):
     """`quorate up` has left a file of level 1. A member that has lost its disk begins with that ring."""
     nodes.found(PREVIOUS, 3, founder=SECOND)
     write_keys(nodes)

@@ -165,7 +165,7 @@ def test_the_previous_release_is_refused_after_the_feature_level_is_raised(nodes
 @pytest.mark.parametrize(
     ("command_line", "cluster"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (SECOND, CURRENT)], ids=str
 )
-def test_export_and_import_keep_lifetimes_between_versions(nodes, command_line, cluster):
+def test_export_and_import_keep_ttls_between_versions(nodes, command_line, cluster):
     nodes.found(cluster, 1)
     for conflicts in ("siblings", "none"):
         with nodes.redis(1) as db:

@@ -13,7 +13,7 @@ from tests.simulation.tiers import tiers
 
 @pytest.mark.parametrize("seed", tiers([1, 2, 3], default=1))
 @pytest.mark.extended
-def test_reads_see_one_version_of_a_bucket_under_faults(seed: int) -> None:
+def test_reads_see_one_generation_of_a_bucket_under_faults(seed: int) -> None:
     outcome = run(seed, SimOptions(workload="buckets", seconds=12))
     assert outcome.violations == [] and outcome.operations["get ok"] > 100
 

@@ -22,7 +22,7 @@ OPTIONS = SimOptions(seconds=12)
 
 
 @pytest.mark.parametrize("seed", tiers(range(FIXED_FIRST, FIXED_FIRST + FIXED), default=2))
-def test_fixed_seeds_pass(seed: int) -> None:
+def test_simulations_with_fixed_seeds_find_no_violation(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == [], replay_command(seed, OPTIONS)
     assert outcome.operations.get("put ok", 0) > 5, "the clients got something done"
@@ -30,7 +30,7 @@ def test_fixed_seeds_pass(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(NEW // NEW_PER_TEST))
-def test_new_seeds_pass(part: int) -> None:
+def test_simulations_with_new_seeds_find_no_violation(part: int) -> None:
     first = seed_of_the_sources() + part * NEW_PER_TEST
     for seed in range(first, first + NEW_PER_TEST):
         outcome = run(seed, OPTIONS)

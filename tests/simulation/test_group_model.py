@@ -157,13 +157,13 @@ def test_every_planted_bug_has_a_test():
 
 
 @pytest.mark.parametrize("bug", SEEDS, ids=name_of)
-def test_the_search_catches_a_planted_bug(bug):
+def test_the_model_search_catches_each_planted_bug(bug):
     with pytest.raises(Violation):
         search(SEEDS[bug], bug)
 
 
 @pytest.mark.parametrize("bug", SCENES, ids=name_of)
-def test_a_scenario_fails_only_with_its_planted_bug(bug):
+def test_each_scripted_scenario_fails_only_with_its_planted_bug(bug):
     play(SCENES[bug], Node)
     with pytest.raises(Violation):
         play(SCENES[bug], bug)
@@ -216,7 +216,7 @@ def test_a_majority_serves_after_a_power_failure_and_a_lost_write_stays_lost():
 
 
 @pytest.mark.extended
-def test_the_protocol_passes_the_seeds_of_the_planted_bugs():
+def test_the_correct_protocol_passes_the_seeds_that_catch_the_planted_bugs():
     seen = sum((search(seed) for seed in sorted(set(SEEDS.values()))), Counter())
     faults = {"kills", "power failures", "wiped disks", "aborts", "finished plans", "per-key proposals", "upgrades"}
     assert faults <= seen.keys() and seen["replies"] > 300

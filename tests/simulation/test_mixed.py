@@ -62,7 +62,7 @@ def test_a_multi_that_its_bucket_refuses_counts_as_not_done() -> None:
 
 
 @pytest.mark.slow
-def test_every_read_between_rounds_is_answered_and_checked() -> None:
+def test_every_read_between_rounds_of_the_mixed_workload_is_answered_and_checked() -> None:
     simulation = MixedSimulation(36_500_966, MIXED)  # Its nodes still expect hints when the replicas are equal.
     assert simulation.run().violations == []
     for subject in simulation._subjects:
@@ -70,7 +70,7 @@ def test_every_read_between_rounds_is_answered_and_checked() -> None:
 
 
 @pytest.mark.slow
-def test_two_processes_produce_the_same_run() -> None:
+def test_two_processes_produce_the_same_mixed_run() -> None:
     options = SimOptions(workload="mixed", seconds=20, features=("none", "lww", "script", "expire", "race", "fault"))
     assert [difference for _, difference in run_twice([1, 2], options, jobs=2)] == [None, None]
 
@@ -91,7 +91,7 @@ def test_every_searchable_planted_bug_of_the_data_model_has_a_known_seed() -> No
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("name", CAUGHT_BY)
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_the_mixed_workload_finds_each_planted_bug(name: str) -> None:
     mutant = find_mutant(name)
     found = search_seeds(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
     assert found.check in mutant.checks, mutant.bug

@@ -261,7 +261,7 @@ def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(con
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_an_unanswered_rename_of_registers_is_whole_or_absent(conflicts: str) -> None:
+def test_an_unanswered_rename_of_conflicts_none_keys_is_all_or_nothing(conflicts: str) -> None:
     moved = ["1 1-2: SET a → 'OK'", "2 3-4: RENAME twin → ?", "3 5-6: twin GET → 'a'"]
     assert allowed(conflicts, [*moved, "3 7-8: GET → None"])
     assert allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
@@ -302,7 +302,7 @@ def test_fallbacks_remove_only_the_members_that_they_hold() -> None:
     assert not allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
 
 
-def test_a_put_can_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> None:
+def test_a_put_may_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
     assert allowed("siblings", [*puts, f"1 4-5: {both}"])
@@ -351,7 +351,7 @@ def test_a_copied_collection_does_not_return_after_a_delete(copy: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_a_value_that_was_popped_during_its_put_does_not_return(conflicts: str, write: str) -> None:
+def test_a_value_that_was_popped_during_its_put_does_not_reappear(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert allowed(conflicts, raced)
     assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
@@ -427,7 +427,7 @@ def test_a_context_may_be_refused_only_if_counter_totals_may_be_missing() -> Non
 
 
 @pytest.mark.extended
-def test_the_search_finds_the_order_of_appends_with_unknown_outcomes() -> None:
+def test_the_model_finds_the_order_of_appends_with_unknown_outcomes() -> None:
     appends = ["1 1-2: SET a → 'OK'", "2 3-4: APPEND b → 2", *(f"2 3-5: APPEND {more} → ?" for more in "cde")]
     for order in permutations("cde"):
         assert allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
@@ -443,7 +443,7 @@ def test_fallbacks_never_report_a_key_as_missing() -> None:
     assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 
 
-def test_a_change_of_conflicts_keeps_one_of_the_siblings() -> None:
+def test_a_bucket_conversion_keeps_one_of_the_siblings() -> None:
     before = [
         "1 1-2: KV.GET @1 → []",
         "1 3-4: SET a → 'OK'",
@@ -454,7 +454,7 @@ def test_a_change_of_conflicts_keeps_one_of_the_siblings() -> None:
     assert not allowed("siblings", [*before, "3 8-9: KV.GET → []"])
 
 
-def test_getex_gives_its_lifetime_only_to_the_value_that_it_returns() -> None:
+def test_getex_sets_the_ttl_only_on_the_value_that_it_returns() -> None:
     def ends(put: str, reply: str) -> list[int]:
         raced = ["1 1-2: INCRBY 5 → 5", f"2 3-8: GETEX PX 1000 → '{reply}'", f"2 4-5: {put} → 'OK'"]
         return [end for end in (-1, 1005) if allowed("lww", [*raced, f"3 20-21: PEXPIRETIME → {end}"])]
@@ -491,7 +491,7 @@ def test_a_conversion_from_conflicts_none_is_accepted_although_the_full_search_g
 
 
 @pytest.mark.parametrize(("written_ms", "now_ms", "stays"), [(5, 20, False), (5, 11, True), (10, 20, True)])
-def test_the_search_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms, now_ms, stays) -> None:
+def test_the_model_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms, now_ms, stays) -> None:
     lifetime = facts.Expiry(facts.LONG_AGO, facts.Moment(10, 12), True, facts.FROM_COMMAND, 0)
     permanent = facts.Fact(2, "twin", facts.STRING, "", "text", "", facts.LONG_AGO)
     expiring = {

@@ -76,7 +76,7 @@ def _outcome(*checks: str) -> Outcome:
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # A rare bug can take most of its seeds.
 @pytest.mark.parametrize("name", HUNTED_HERE)
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_the_simulator_finds_each_planted_bug(name: str) -> None:
     mutant, first = find_mutant(name), FOUND_AT.get(name, FIRST_SEED)
     found = search_seeds(mutant, range(first, first + SEEDS_MAX))
     assert found.caught_at is not None, f"no check of {mutant.checks} saw it within {SEEDS_MAX} seeds: {mutant.bug}"
@@ -103,7 +103,7 @@ def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions
     assert run(FIRST_SEED, options).violations == []
 
 
-def test_released_names_of_removed_bugs_still_plant_one() -> None:
+def test_released_names_of_removed_mutants_still_select_a_mutant() -> None:
     assert {alias: find_mutant(alias).name for alias in ALIASES} == ALIASES
     assert not ALIASES.keys() & mutants().keys()
 
@@ -194,7 +194,7 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
     assert run(1, SimOptions(seconds=3, faults=())).ok
 
 
-def test_only_the_checks_that_a_mutant_names_count() -> None:
+def test_only_the_checks_that_a_mutant_names_count_as_finding_it() -> None:
     mutant = find_mutant("fsync-is-skipped")
     assert seen_by(mutant, _outcome("heal", Check.HASH_TREES)) is None
     found = seen_by(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))

@@ -19,7 +19,7 @@ from tests.planted_bugs import caught
 from tests.simulation.story import BUCKET, ScriptedSimulation
 
 
-def test_an_acknowledgement_for_an_earlier_incarnation_does_not_count_for_this_one() -> None:
+def test_an_acknowledgement_for_an_earlier_incarnation_of_a_node_is_ignored() -> None:
     """n1 dies while n2 syncs its write. n2's answer then reaches the next incarnation of n1, which has its own write in
     flight to n2. Request numbers that restarted with each process would confuse the two."""
     story = ScriptedSimulation(nodes=3, durability="fsync")
@@ -198,7 +198,7 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
         assert {value[-1:] in b"12" for value in values} == {True, False}, "something of each side stands"
 
 
-def test_a_replica_and_its_fallback_count_once() -> None:
+def test_a_replica_and_its_fallback_count_as_one_copy() -> None:
     """Both acknowledged, but by then the fallback's hint had been delivered, so W=2 left a single copy."""
     story = ScriptedSimulation(nodes=5, durability="fsync")
     coordinator, slow, silent = story.replicas(b"k")

@@ -44,7 +44,7 @@ def test_simulations_with_other_cluster_sizes_pass(nodes: int, seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", tiers(range(3), extended=1))
-def test_without_faults_nothing_fails(seed: int) -> None:
+def test_a_simulation_without_faults_fails_no_request(seed: int) -> None:
     outcome = run(seed, SimOptions(seconds=10, clients=5, faults=()))
     assert outcome.violations == []
     assert set(outcome.operations) <= {"get ok", "list ok", "put ok", "put repeated", "lifetime ok"}
@@ -103,7 +103,7 @@ def test_members_share_hosts_but_replicas_of_a_key_do_not(monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_large_values_are_written_and_read() -> None:
+def test_the_simulator_writes_and_reads_large_values() -> None:
     """These values need a frame of their own. Retries of a put must have the same value."""
     seed = next(seed for seed in range(50) if choose(Streams(seed), SimOptions()).large_values)
     simulation = Simulation(seed, SimOptions(seconds=10, faults=("kill",)))

@@ -141,7 +141,7 @@ def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_e
 
 @pytest.mark.parametrize("w", [2, 3])
 @pytest.mark.slow
-def test_predicted_waits_match_those_of_the_requests(alike: SlowLinkSimulation, w: int) -> None:
+def test_predicted_request_latencies_match_the_measured_ones(alike: SlowLinkSimulation, w: int) -> None:
     loop = alike.simulation.loop
     waits: list[float] = []
     for number in range(OBSERVED):

@@ -34,7 +34,7 @@ def test_two_writers_with_one_context_leave_siblings_and_the_returned_context_re
     assert shared_cluster.output("get", "carts", "bob", node=2) == b"merged"
 
 
-def test_an_absent_key_exits_with_4(shared_cluster: Cluster) -> None:
+def test_reading_an_absent_key_exits_with_4(shared_cluster: Cluster) -> None:
     done = shared_cluster.cli("get", "tour", "nobody")
     assert (done.returncode, done.stdout) == (4, b"")
     assert b"tour/nobody holds no value" in done.stderr
@@ -65,7 +65,7 @@ def test_arbitrary_bytes_round_trip_through_files_and_pipes(shared_cluster: Clus
     assert "value_base64" in shared_cluster.document("get", "files", "b")
 
 
-def test_keys_come_from_all_partitions_and_all_pages(shared_cluster: Cluster) -> None:
+def test_the_keys_command_lists_all_partitions_and_all_pages(shared_cluster: Cluster) -> None:
     names = {f"key{number:02}" for number in range(40)}
     with Link(shared_cluster.address(2)) as link:
         for name in sorted(names):
@@ -137,7 +137,7 @@ def test_bucket_properties_are_the_same_everywhere(shared_cluster: Cluster) -> N
         (["gte", "b", "k"], 2, "No such command 'gte'. Did you mean 'get'?"),
     ],
 )
-def test_bad_input_is_named_and_changes_nothing(
+def test_invalid_input_is_named_in_the_error_and_changes_nothing(
     shared_cluster: Cluster, arguments: list[str], code: int, message: str
 ) -> None:
     done = shared_cluster.cli(*arguments)

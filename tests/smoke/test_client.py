@@ -82,7 +82,7 @@ def test_clients_list_keys_and_read_properties_and_documents(db: quorate.Client,
     assert db.status() and db.where("listing", "k00")
 
 
-def test_a_refused_request_raises_a_caller_error(db: quorate.Client) -> None:
+def test_a_refused_request_raises_a_caller_error_in_the_client(db: quorate.Client) -> None:
     bucket = db.bucket("refused")
     with pytest.raises(CallerError, match="context"):
         bucket.put("k", 1, context="nonsense")

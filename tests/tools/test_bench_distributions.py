@@ -53,7 +53,7 @@ def test_the_uniform_chooser_draws_keys_evenly() -> None:
 
 
 @pytest.mark.parametrize(("keys", "ranks"), [(10, 1000), (333, 2000)])
-def test_zipfian_folds_hashed_ranks_onto_the_keys(keys: int, ranks: int) -> None:
+def test_the_zipfian_chooser_maps_hashed_ranks_onto_the_keys(keys: int, ranks: int) -> None:
     shares = exact_ranks(ranks)
     expected = [0.0] * keys
     for rank, share in enumerate(shares):

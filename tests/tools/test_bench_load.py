@@ -63,7 +63,7 @@ def test_failures_are_counted_by_kind() -> None:
     assert recorded.windows() == []
 
 
-def test_a_closed_loop_ends_when_its_time_is_over() -> None:
+def test_a_closed_loop_load_ends_when_its_time_is_over() -> None:
     recorded = PhaseRecorder("get")
     asyncio.run(closed_loop(lambda: ("get", lambda: asyncio.sleep(0)), 2, 0.02, recorded, never))
     assert recorded.seconds >= 0.02
@@ -117,7 +117,7 @@ def test_an_open_loop_does_not_spin_between_arrivals() -> None:
     assert min(waits_s) >= TICK_S
 
 
-def test_arrivals_beyond_the_limit_fail_and_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arrivals_beyond_the_in_flight_limit_fail_and_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate_testing.bench.arrivals.IN_FLIGHT_MAX", 10)
     recorded = PhaseRecorder("put")
     release = asyncio.Event()
@@ -202,7 +202,7 @@ def test_the_mixed_workload_has_the_requested_share_of_gets(reads: float) -> Non
     assert counts["get"] / counts.total() == pytest.approx(reads / 100, abs=0.02)
 
 
-def test_a_stopped_load_starts_nothing() -> None:
+def test_a_stopped_load_starts_no_further_operation() -> None:
     bucket = FakeBucket()
 
     async def bench() -> None:

@@ -35,7 +35,7 @@ class OnceAllHaveEnded(list[str]):
         return super().__iter__()
 
 
-def test_a_process_ends_quietly_if_the_first_one_died_with_unread_messages(
+def test_a_load_process_exits_quietly_if_the_first_one_died_with_unread_messages(
     nowhere: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processes, "connect", FakeCluster())

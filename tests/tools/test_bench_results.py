@@ -52,7 +52,9 @@ def bench(capfd: pytest.CaptureFixture[str]) -> Bench:
     ("workload", "write", "share"),
     [("a", "update", 0.5), ("b", "update", 0.05), ("c", "", 0), ("d", "insert", 0.05), ("f", "read_modify_write", 0.5)],
 )
-def test_workloads_have_their_proportions(bench: Bench, workload: str, write: str, share: float) -> None:
+def test_each_ycsb_workload_has_its_specified_mix_of_operations(
+    bench: Bench, workload: str, write: str, share: float
+) -> None:
     load, measured = bench("run", "--workload", workload, *FEW, "--rate", "20000")
     assert (load["phase"], load["operations"]["insert"]["count"]) == ("load", 20)
     counts = Counter({kind: figures["count"] for kind, figures in measured["operations"].items()})

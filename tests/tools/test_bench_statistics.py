@@ -49,7 +49,7 @@ def test_the_figures_of_several_processes_combine_like_those_of_one(outcomes: li
     assert first.windows() == one.windows()
 
 
-def test_a_phase_is_over_when_the_last_process_is() -> None:
+def test_a_phase_is_over_when_its_last_process_has_finished() -> None:
     first, second = recorded([]), recorded([], 1)
     first.seconds, second.seconds = 2.0, 3.0
     first.add(second)

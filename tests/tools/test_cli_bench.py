@@ -49,7 +49,9 @@ def test_bench_runs_puts_and_then_gets(cluster: FakeCluster, bench: Callable[...
     assert {len(value) for value in cluster.buckets[b"bench"].values.values()} == {10}
 
 
-def test_windows_are_printed_before_their_phase(bench: Callable[..., list[dict[str, Any]]]) -> None:
+def test_bench_prints_the_time_windows_of_a_phase_before_its_summary(
+    bench: Callable[..., list[dict[str, Any]]],
+) -> None:
     *windows, report = bench("--workload", "mixed", "--windows", "0.1", "--rate", "500", "--distribution", "zipfian")
     assert [window["at_s"] for window in windows] == pytest.approx([0.1 * number for number in range(len(windows))])
     assert all("unix_ms" in window for window in windows)
@@ -82,7 +84,7 @@ def test_the_default_output_is_a_table(cluster: FakeCluster, capfd: pytest.Captu
 
 
 @pytest.mark.extended
-def test_a_checked_run_ends_with_a_verdict(
+def test_a_verifying_bench_run_ends_with_a_verdict(
     cluster: FakeCluster, bench: Callable[..., list[dict[str, Any]]], capfd: pytest.CaptureFixture[str]
 ) -> None:
     *_, verdict = bench("--workload", "put", "--check")

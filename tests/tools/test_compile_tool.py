@@ -117,7 +117,7 @@ def last_line(process: subprocess.Popen[str]) -> str:
     return process.communicate(timeout=60)[0].splitlines()[-1]
 
 
-def test_the_build_appears_when_it_is_complete(checkout: Checkout) -> None:
+def test_a_compiled_build_becomes_visible_only_when_it_is_complete(checkout: Checkout) -> None:
     process = checkout.compile()
     checkout.wait_begun()
     assert checkout.package.ask().stdout.startswith("pure Python: not compiled")
@@ -175,7 +175,7 @@ def test_the_compiler_continues_after_ctrl_c_as_the_message_says(checkout: Check
     assert checkout.run()[1] == "Running the compiled modules.\n"
 
 
-def test_the_reported_command_stops_the_compiler_of_an_earlier_run(checkout: Checkout) -> None:
+def test_the_suggested_command_stops_the_compiler_of_an_earlier_run(checkout: Checkout) -> None:
     process, _ = checkout.run()
     checkout.wait_begun()
     report = press_ctrl_c(process)
@@ -186,7 +186,7 @@ def test_the_reported_command_stops_the_compiler_of_an_earlier_run(checkout: Che
 
 
 @pytest.mark.parametrize(("order", "report"), [("build", "are compiled"), ("fail", "could not be compiled")])
-def test_a_run_reports_a_compiler_that_has_ended(checkout: Checkout, order: str, report: str) -> None:
+def test_make_run_reports_a_compiler_that_has_exited(checkout: Checkout, order: str, report: str) -> None:
     process, _ = checkout.run()
     checkout.wait_begun()
     checkout.go_on.write_text(order)

@@ -39,7 +39,7 @@ def test_an_incomplete_or_wrong_list_of_latencies_is_refused(text: str, complain
         parse_delays(text)
 
 
-def test_the_switch_delays_only_frames_from_one_port_to_another() -> None:
+def test_the_virtual_switch_delays_only_frames_between_different_ports() -> None:
     async def check() -> None:
         loop = asyncio.get_running_loop()
         hosts = []

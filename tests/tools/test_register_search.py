@@ -125,7 +125,7 @@ def test_a_bad_history_is_not_linearizable_and_shows_where_every_order_fails(his
     assert search(history[::-1]).verdict == NOT_LINEARIZABLE
 
 
-def test_the_explanation_says_what_the_register_held() -> None:
+def test_a_failed_search_explains_which_value_the_register_held() -> None:
     judgement = search([write(1, 0, 1), cas(1, 2, 2, 3), read(1, 4, 5)])
     assert "after 2 of 3 operations the register holds 2" in judgement.explanation
     assert judgement.offenders == (read(1, 4, 5),)
@@ -158,7 +158,7 @@ def test_reads_add_no_search_states() -> None:
     assert judgement.states <= 3
 
 
-def test_a_long_chain_needs_no_recursion() -> None:
+def test_the_search_handles_a_long_chain_without_recursion() -> None:
     history = [cas(number or None, number + 1, 10 * number, 10 * number + 12) for number in range(3_000)]
     assert search(history).verdict == LINEARIZABLE
 

@@ -60,12 +60,12 @@ def test_a_history_that_the_zone_checker_cannot_check_stays_undecided(odd: Opera
         Operation(CAS, 1, 5, 6, UNKNOWN, swapped=False),
     ],
 )
-def test_an_impossible_operation_is_refused(odd: Operation) -> None:
+def test_the_zone_checker_refuses_an_impossible_operation(odd: Operation) -> None:
     with pytest.raises(ValueError, match="µs"):
         check_zones([odd])
 
 
-def test_a_long_history_is_checked_as_a_whole() -> None:
+def test_the_zone_checker_checks_a_long_history_as_a_whole() -> None:
     """A single stale read among twenty thousand operations."""
     history = []
     for number in range(10_000):

@@ -52,7 +52,7 @@ def test_processes_that_never_start_end_the_batch() -> None:
             assert isinstance(result, WorkerLost) and number < LOST_IN_A_ROW_MAX
 
 
-def test_tasks_are_fetched_lazily_and_a_new_call_drops_the_old_ones() -> None:
+def test_workers_fetch_tasks_lazily_and_a_new_call_drops_the_old_ones() -> None:
     taken: list[int] = []
 
     def endless() -> Iterator[int]:
@@ -92,7 +92,7 @@ def test_workers_give_the_same_outcomes_in_the_order_of_the_seeds() -> None:
     assert list(run_batch(range(4), OPTIONS, jobs=2)) == list(run_batch(range(4), OPTIONS, jobs=1))
 
 
-def test_each_seed_can_run_twice() -> None:
+def test_each_seed_can_be_run_twice_to_check_determinism() -> None:
     found = list(run_twice(range(2), OPTIONS, jobs=2))
     assert [difference for _, difference in found] == [None, None]
     assert [outcome for outcome, _ in found] == [run(seed, OPTIONS) for seed in range(2)]

@@ -369,7 +369,7 @@ def test_the_observer_sees_dots_in_hints_and_the_removal_of_hints() -> None:
     assert removed == [(4, 2, KEY, {A: 1})]
 
 
-def test_a_damaged_record_does_not_count_as_a_copy() -> None:
+def test_a_damaged_record_does_not_count_as_a_durable_copy() -> None:
     lab = Disks(synced=False)
     for member in (1, 2):
         lab.store(member, FIRST)

@@ -68,7 +68,7 @@ def test_a_run_with_too_little_activity_is_reported_with_the_reason(
     assert [(one.seed, reason in one.reason) for one in idle] == ([(7, True)] if reason else [])
 
 
-def test_idle_nodes_are_expected_without_faults() -> None:
+def test_idle_nodes_are_not_flagged_in_a_run_without_faults() -> None:
     outcome = outcome_of(faults={"heal": 1}, reached={"forwards": 1})
     assert idle_reason(outcome, SimOptions(faults=())) == ""
 
@@ -120,7 +120,7 @@ def test_a_difference_between_two_runs_of_a_seed_is_a_failure() -> None:
     assert [difference.seed for difference in summary.different] == [2]
 
 
-def test_lists_of_seeds_are_bounded() -> None:
+def test_the_lists_of_seeds_in_a_summary_are_bounded() -> None:
     bad = [Violation(Check.LOST_WRITE, str(number)) for number in range(50)]
     failed = [outcome_of(seed, operations={}, violations=bad) for seed in range(SEEDS_LISTED_MAX + 5)]
     summary = summary_of(*failed)

@@ -17,7 +17,7 @@ def contents(disk: Disk) -> dict[bytes, bytes]:
     return dict(disk.values[Space.DATA])
 
 
-def test_syncs_answer_later_on_the_loop() -> None:
+def test_disk_syncs_complete_later_on_the_loop() -> None:
     lab = SimulatedEngines()
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])
@@ -70,7 +70,7 @@ def test_a_power_loss_can_drop_any_number_of_unsynced_writes() -> None:
     assert lengths == {0, 1, 2, 3}
 
 
-def test_each_kind_of_shutdown_is_reported() -> None:
+def test_the_disk_reports_each_kind_of_shutdown() -> None:
     lab = SimulatedEngines()
     engine = lab.open()
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
@@ -121,7 +121,7 @@ def test_the_sync_of_a_dead_process_is_never_reported() -> None:
     assert lab.disk.unsynced_batches() == 1
 
 
-def test_a_dead_process_touches_no_disk() -> None:
+def test_a_dead_process_cannot_access_the_disk() -> None:
     lab = SimulatedEngines()
     engine = lab.open()
     lab.die()

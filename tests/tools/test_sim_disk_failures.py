@@ -165,7 +165,7 @@ def test_a_node_is_fenced_by_its_disk_until_it_is_restarted() -> None:
     assert bench.simulation.fence_check.violations == [] and bench.simulation.fence_check.fenced == 1
 
 
-def test_a_node_refuses_writes_while_its_disk_is_nearly_full_and_needs_no_restart() -> None:
+def test_a_node_refuses_writes_while_its_disk_is_nearly_full_and_recovers_without_a_restart() -> None:
     bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fill(0.01)

@@ -71,7 +71,7 @@ def test_a_skipped_fault_is_not_counted_as_injected() -> None:
 
 
 @pytest.mark.slow
-def test_bits_flip_in_records_in_hints_and_in_saved_trees() -> None:
+def test_bit_flips_are_injected_into_records_hints_and_saved_trees() -> None:
     options = SimOptions(nodes=5, seconds=25, faults=("bit flip", "restart", "isolate"))
     everything = [seed for seed in range(60) if len(Simulation(seed, options).faults.enabled) == 3]
     what: list[str] = []

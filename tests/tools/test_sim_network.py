@@ -120,7 +120,7 @@ def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
     assert lab.network.frames_delivered == 1
 
 
-def test_a_listener_records_by_its_own_clock_when_it_last_heard_a_peer() -> None:
+def test_a_node_records_by_its_own_clock_when_it_last_heard_from_a_peer() -> None:
     lab = NetworkFixture()
     assert lab.transports[2].heard_ms(3) == -inf
     lab.send(1, 2, 0)
@@ -196,7 +196,7 @@ def test_a_lost_machine_is_noticed_after_silence() -> None:
     assert not lab.transports[1].connected(2)
 
 
-def test_a_short_block_delays_frames_and_their_age_shows_it() -> None:
+def test_a_short_network_block_delays_frames_and_increases_their_age() -> None:
     lab = NetworkFixture()
     lab.send(1, 2, 0)
     lab.run(10)
@@ -238,7 +238,7 @@ def test_a_partition_is_noticed_by_each_side_and_heals() -> None:
     assert lab.linked() == (True, True)
 
 
-def test_a_reset_cuts_both_sides_and_they_dial_again() -> None:
+def test_a_connection_reset_disconnects_both_sides_and_they_dial_again() -> None:
     lab = NetworkFixture()
     lab.send(1, 2, 5)
     lab.network.reset(1, 2)

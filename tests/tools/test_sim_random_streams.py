@@ -35,7 +35,7 @@ def test_numbers_are_the_same_in_every_process() -> None:
 
 
 @pytest.mark.parametrize("bound", [1, 2, 7, 1 << 40])
-def test_below_returns_numbers_under_its_bound(bound: int) -> None:
+def test_a_random_draw_stays_below_its_bound(bound: int) -> None:
     rng = Streams(3).stream("x")
     drawn = [rng.below(bound) for _ in range(300)]
     assert all(0 <= number < bound for number in drawn)

@@ -71,7 +71,7 @@ def test_a_correct_history_passes(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", INCORRECT)
-def test_an_anomaly_is_found(name: str) -> None:
+def test_the_checker_finds_each_kind_of_anomaly(name: str) -> None:
     kind, history = INCORRECT[name]
     assert kind in [anomaly.kind for anomaly in anomalies(history)]
 

@@ -59,7 +59,7 @@ def test_identical_replicas_may_remove_a_tombstone_one_after_the_other() -> None
     assert world.tombstones.collected == 4
 
 
-def test_an_outdated_replica_forbids_a_removal() -> None:
+def test_an_outdated_replica_forbids_the_removal_of_a_tombstone() -> None:
     world = ThreeReplicas()
     world.known[3] = {A: 1}
     assert world.remove(1) == [Check.TOMBSTONES]
@@ -71,7 +71,7 @@ def test_an_empty_replica_that_never_collected_a_tombstone_forbids_its_removal()
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
-def test_a_replica_that_just_lost_its_disk_does_not_forbid_a_removal() -> None:
+def test_a_replica_that_just_lost_its_disk_does_not_forbid_the_removal_of_a_tombstone() -> None:
     world = ThreeReplicas()
     world.known[3] = None
     assert world.remove(1) == []
@@ -117,7 +117,7 @@ def observed(*records: Record | None, tombstones: CollectedTombstones | None = N
     return observer
 
 
-def test_the_observer_distinguishes_a_collection_from_a_write() -> None:
+def test_the_observer_distinguishes_a_tombstone_collection_from_a_write() -> None:
     world = ThreeReplicas()
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"yes, and much longer than what follows")])
     replaced = Record({A: 2, B: 2}, [value(B, 2, b"z")])

@@ -57,7 +57,7 @@ RETRIED = observer_of(Record({A: 1, B: 1}, [ONE_AT_A, ONE_AT_B]))
         ({A: 1}, 6, [Sibling(*NEVER_STORED, 6 << 16, b"one")]),
     ],
 )
-def test_a_retried_write_is_found_by_time_and_clock(
+def test_a_retried_write_is_identified_by_its_time_and_version_vector(
     clock: dict[int, int], time_ms: int, expected: list[Sibling]
 ) -> None:
     row = (b"one", time_ms)

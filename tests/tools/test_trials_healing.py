@@ -33,7 +33,7 @@ def test_the_healing_step_compares_a_peer_that_reconnects(monkeypatch: pytest.Mo
     assert repair(monkeypatch, lost, {"state": "unreachable"}, {"state": "done"}) == 3
 
 
-def test_other_failures_and_a_peer_that_stays_away_end_the_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_peer_that_stays_away_or_another_failure_ends_the_trial(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(TrialError, match="not complete"):
         repair(monkeypatch, {"state": "given up", "reason": "this node is fenced"})
     monkeypatch.setattr(healing, "RECONNECT_LIMIT_S", -1)

@@ -74,7 +74,7 @@ def test_writes_are_recorded_in_order_and_before_the_engine_gets_them(tmp_path: 
 
 
 @pytest.mark.parametrize(("trouble", "stored"), [("die before", False), ("die after", True), ("refuse", False)])
-def test_the_next_incarnation_says_whether_the_last_batch_was_stored(
+def test_the_next_incarnation_records_whether_the_last_batch_was_stored(
     tmp_path: Path, engine: FragileEngine, trouble: str, stored: bool
 ) -> None:
     recording = RecordingEngine(engine, tmp_path, NAME)
@@ -104,7 +104,7 @@ def test_a_batch_that_vanished_is_reported(tmp_path: Path, engine: FragileEngine
     assert read_incarnation(tmp_path, NAME, 2).verdict == (1, False)
 
 
-def test_a_file_cut_at_any_offset_gives_a_prefix(tmp_path: Path, engine: FragileEngine) -> None:
+def test_a_truncated_side_file_yields_a_prefix_of_its_batches(tmp_path: Path, engine: FragileEngine) -> None:
     recording = RecordingEngine(engine, tmp_path, NAME)
     for key in (b"a", b"b", b"c"):
         recording.write([put(key)])

@@ -100,7 +100,7 @@ def test_a_copy_stored_after_the_acknowledgement_does_not_count_for_it(disks: Di
     assert checks(disks.replay(write)) == [Check.WRITE_QUORUM]
 
 
-def test_a_hint_counts_for_a_sloppy_write_only(disks: Disks) -> None:
+def test_a_hint_counts_as_a_copy_only_for_a_sloppy_write(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
     assert checks(disks.replay(acked(2, strict=False))) == []
@@ -113,7 +113,7 @@ def test_two_workers_of_one_host_count_once(disks: Disks) -> None:
     assert checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == [Check.WRITE_QUORUM]
 
 
-def test_a_record_on_a_node_that_is_no_replica_does_not_count(disks: Disks) -> None:
+def test_a_record_on_a_non_replica_does_not_count_as_a_copy(disks: Disks) -> None:
     disks.store(1)
     disks.store(3)
     assert checks(disks.replay(acked(2, strict=False))) == [Check.WRITE_QUORUM]

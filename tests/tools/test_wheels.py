@@ -101,7 +101,7 @@ def test_required_modules_that_cannot_be_compiled_are_an_error(checkout: Checkou
     assert required.returncode != 0 and "could not be compiled" in required.stderr
 
 
-def test_an_error_in_the_sources_is_not_mistaken_for_a_missing_compiler(checkout: Checkout) -> None:
+def test_a_compile_error_in_the_sources_is_not_mistaken_for_a_missing_compiler(checkout: Checkout) -> None:
     (checkout.package.path / "one.py").write_text("def")
     assert checkout.run(BUILD, QUORATE_COMPILE="1").returncode != 0
     wheel, said = checkout.wheel()

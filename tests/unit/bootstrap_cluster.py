@@ -10,7 +10,7 @@ from tests.unit.small_cluster import SmallCluster
 KEYS = [b"k%d" % index for index in range(20)]
 
 
-def stocked(size: int = 3, **more: object) -> SmallCluster:
+def cluster_with_data(size: int = 3, **more: object) -> SmallCluster:
     cluster = SmallCluster(size=size, anti_entropy=True, **more)  # type: ignore[arg-type]
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
@@ -22,7 +22,7 @@ def filled(cluster: SmallCluster, number: int) -> bool:
     return not cluster.nodes[number].bootstrap.partitions
 
 
-def come_back_empty(cluster: SmallCluster, number: int) -> None:
+def restart_with_empty_disk(cluster: SmallCluster, number: int) -> None:
     cluster.wipe(number)
     cluster.join(number)
     cluster.world.run(10)  # The node receives the buckets' properties.

@@ -52,7 +52,7 @@ def damage(cluster: SmallCluster, number: int, key: bytes) -> None:
 
 def exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeFigures:
     """One exchange, run to its end."""
-    return started(cluster, node, peer, bucket).finish()
+    return start_exchange(cluster, node, peer, bucket).finish()
 
 
 class RunningExchange:
@@ -75,7 +75,7 @@ class RunningExchange:
         return self.ended[0]
 
 
-def started(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> RunningExchange:
+def start_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> RunningExchange:
     return RunningExchange(cluster, node, peer, bucket)
 
 
@@ -116,7 +116,7 @@ def names(count: int, prefix: bytes = b"k") -> list[bytes]:
     return [prefix + b"%05d" % index for index in range(count)]
 
 
-def diverged(seed: int, count: int = 300, partitions: int = 4) -> SmallCluster:
+def diverged_replicas(seed: int, count: int = 300, partitions: int = 4) -> SmallCluster:
     """Return two replicas of `count` keys that differ in every possible way."""
     rng = random.Random(seed)
     cluster = SmallCluster(size=2, partitions=partitions)

@@ -129,7 +129,7 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_replica_that_ignores_the_ring_version_is_caught() -> None:
+def test_a_replica_that_ignores_the_ring_version_of_a_write_is_caught() -> None:
     with caught("the-ring-version-is-ignored"):
         test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
 
@@ -349,7 +349,7 @@ def force_and_wait(cluster: MembershipCluster) -> None:
     cluster.run_until(lambda: all(len(ring().members) == 2 for ring in rings), "the two go on alone")
 
 
-def test_members_that_answer_cannot_be_declared_lost() -> None:
+def test_members_that_still_respond_cannot_be_declared_lost() -> None:
     cluster = MembershipCluster(5)
     refused = force(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller"

@@ -62,7 +62,7 @@ def test_no_partition_has_two_replicas_on_one_node_or_host(partitions: int, memb
         assert_placed(owners, pool[leavers:])
 
 
-def test_no_owner_appears_twice_where_the_ring_wraps_around() -> None:
+def test_no_member_appears_twice_in_a_preference_list_that_wraps_around_the_ring() -> None:
     """64 tokens, 7 members: a plain rotation would end 1 2 and begin again 1 2 3."""
     members = [make_member(number, 1) for number in range(1, 8)]
     owners = create_ring("c" * 32, members, 64, N).owners
@@ -168,7 +168,7 @@ def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lo
                 assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"v"], (key, number)
 
 
-def test_a_fourth_host_adds_no_copy() -> None:
+def test_adding_a_fourth_host_does_not_raise_the_replica_count() -> None:
     cluster = grown_to_three_nodes()
     add_members(cluster, 4)
     assert quorum(cluster) == (3, 2, 2)
@@ -245,7 +245,7 @@ RACK, OTHERS = (1, 2, 3), (4, 5, 6)
 
 @pytest.mark.extended
 @pytest.mark.parametrize("how", ["killed", "stopped", "cut off"])
-def test_a_rack_that_returns_gets_all_its_data(how: str) -> None:
+def test_a_rack_that_returns_after_a_long_outage_keeps_all_its_data(how: str) -> None:
     cluster = SmallCluster(size=6, partitions=64, options=QUICK_COLLECTION, anti_entropy=True)
     for key in RACK_KEYS:
         assert isinstance(cluster.put(1, key, b"years old", w=3), PutResult)
@@ -313,7 +313,7 @@ def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> Membe
     return cluster
 
 
-def test_tombstones_that_a_founder_collected_before_others_joined_count_as_collected() -> None:
+def test_tombstones_that_a_founder_collected_alone_count_as_collected_for_later_members() -> None:
     cluster = MembershipCluster(1, anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)

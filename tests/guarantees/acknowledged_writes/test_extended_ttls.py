@@ -108,7 +108,7 @@ def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_node_expects_late_writes_after_a_partition_in_which_it_wrote_nothing(restarts: bool) -> None:
+def test_a_node_expects_delayed_writes_after_a_partition_even_if_it_wrote_nothing(restarts: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     cluster.part(cluster.first, cluster.fallback)
@@ -160,7 +160,7 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
 
 
 @pytest.mark.slow
-def test_a_member_that_keeps_failing_does_not_make_keys_grow() -> None:
+def test_a_member_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
     cluster = tagged_cluster()
     for number in range(2 * ALL_BOUNDARIES_MAX):
         cluster.call(cluster.first, on_numbered_key(0, generations(number, number + 1, 25)))
@@ -233,7 +233,7 @@ def test_a_key_that_keeps_expiring_stays_small() -> None:
     assert {len(record.siblings) for record in records(cluster)} == {1}
 
 
-def test_a_single_healthy_region_keeps_no_expired_values() -> None:
+def test_a_healthy_single_region_cluster_retains_no_expired_values() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
     assert {len(record.siblings) for record in records(cluster)} == {1}
@@ -313,7 +313,7 @@ def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write
 
 
 @pytest.mark.sources
-def test_a_full_counter_refuses_writes_until_it_is_replaced(monkeypatch):
+def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeypatch):
     monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
     cluster = prolonged_at_a_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_numbered_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
@@ -344,7 +344,7 @@ def test_a_delayed_ttl_extension_finds_its_string_among_many_expired_ones(write)
 
 
 @pytest.mark.slow
-def test_a_large_value_is_refused_until_expired_values_can_be_dropped():
+def test_a_large_value_is_refused_until_retained_expired_values_can_be_dropped():
     cluster = two_regions()
     put = f"KV.PUT @ {'x' * 7_500_000} CTX ?"
     for _ in range(2):
@@ -356,7 +356,7 @@ def test_a_large_value_is_refused_until_expired_values_can_be_dropped():
 
 
 @pytest.mark.parametrize("replacement", ["DEL @", "SET @ y GET"])
-def test_a_patch_does_not_keep_what_the_same_write_has_deleted(replacement):
+def test_an_edit_does_not_retain_a_value_that_the_same_write_has_deleted(replacement):
     cluster = prolonged_at_a_cut_off_replica("SET @ old")
     lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
     race(cluster, *[(0, cluster.second, on_numbered_key(0, line)) for line in lines])

@@ -197,7 +197,7 @@ def test_hints_for_a_member_that_left_reach_the_current_replicas() -> None:
                 assert cluster.values(replica, key, r=2) == [b"v-" + key], "no acknowledged write is lost (D)"
 
 
-def test_a_fallback_that_becomes_a_replica_keeps_the_hinted_writes() -> None:
+def test_a_fallback_that_becomes_a_replica_keeps_the_writes_in_its_hints() -> None:
     """In a cluster of four every survivor is a replica of nearly everything: it has to merge its own hints."""
     cluster = SmallCluster(size=4)
     gone = 4

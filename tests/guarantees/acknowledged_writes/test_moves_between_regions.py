@@ -116,7 +116,7 @@ def test_a_move_works_if_its_coordinator_has_the_only_copy_in_its_region(kind: s
 
 
 @pytest.mark.extended
-def test_a_move_copies_all_siblings() -> None:
+def test_moving_a_key_copies_all_its_siblings() -> None:
     cluster = LossyRegions()
     cluster.race((0, EU[0], "SET b:from a"), (0, AP[0], "SET b:from b"))
     cluster.losses, cluster.deaf = 2, US
@@ -137,7 +137,7 @@ def test_a_move_with_w_1_still_needs_the_copy_on_more_than_one_replica() -> None
 
 
 @pytest.mark.extended
-def test_a_large_collection_may_take_longer_than_one_request_to_arrive() -> None:
+def test_moving_a_large_collection_may_take_longer_than_one_request_timeout() -> None:
     cluster = LossyRegions()
     move = cluster.create("paged")
     cluster.losses = 1_000
@@ -167,7 +167,7 @@ def test_a_move_keeps_the_source_key_if_the_copy_does_not_arrive(
 
 @pytest.mark.extended
 @pytest.mark.parametrize("kind", MOVES)
-def test_a_move_writes_nothing_while_a_region_is_unreachable(kind: str) -> None:
+def test_moving_a_key_writes_nothing_while_a_region_is_unreachable(kind: str) -> None:
     cluster = LossyRegions()
     move = cluster.create(kind)
     cluster.part(*AP)
@@ -203,7 +203,7 @@ def test_one_silent_or_dead_replica_does_not_block_a_move(node: int) -> None:
 
 
 @pytest.mark.extended
-def test_moves_work_again_once_the_lost_region_is_given_up() -> None:
+def test_keys_can_be_moved_again_once_a_lost_region_is_removed() -> None:
     cluster = LossyRegions()
     move = cluster.create()
     for node in EU:

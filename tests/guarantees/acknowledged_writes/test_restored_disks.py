@@ -226,7 +226,7 @@ def test_a_value_that_a_get_returned_survives_a_kill_in_the_same_loop_turn(other
     assert values_of(get_at(cluster, 2, 3)) == [b"concurrent", b"third"], "nobody had seen the concurrent value"
 
 
-def test_a_write_that_the_disk_refused_is_not_readable() -> None:
+def test_a_write_that_failed_on_disk_cannot_be_read() -> None:
     cluster = SmallCluster(3)
     (first,) = put_at_n1(cluster, b"first", None, 3)
     assert isinstance(first, PutResult)
@@ -382,7 +382,7 @@ def test_peers_remember_a_nodes_incarnation_across_their_own_restarts() -> None:
     assert cluster.values(1, KEY, r=3) == [b"1", b"2", b"3"]
 
 
-def test_epochs_that_no_peer_has_seen_are_not_issued_again() -> None:
+def test_epochs_that_no_peer_has_seen_are_not_issued_again_after_a_restore() -> None:
     """The later incarnation died before it could report all epochs that it had reserved. Its clock bounds their
     number."""
     cluster, disk = with_a_copy_of_n2()
@@ -468,7 +468,7 @@ def test_a_machine_that_is_restored_with_its_memory_loses_no_write(since: list[b
         assert [cluster.values(number, KEY, r=3) for number in (1, 2, 3)] == [[b"1", *since, b"4"]] * 3
 
 
-def test_a_lost_connection_begins_no_new_incarnation() -> None:
+def test_a_lost_connection_does_not_start_a_new_incarnation() -> None:
     cluster = SmallCluster()
     add_sibling(cluster, 2, b"1")
     for _ in range(3):
@@ -507,7 +507,7 @@ def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
 
 
 @pytest.mark.parametrize("order", [(2, 1, 3), (3, 1, 2), (1, 3, 2)])
-def test_values_in_the_snapshots_and_later_writes_both_survive(order: tuple[int, int, int]) -> None:
+def test_restoring_all_nodes_keeps_both_the_snapshot_data_and_later_writes(order: tuple[int, int, int]) -> None:
     cluster = SmallCluster(anti_entropy=True)
     add_sibling(cluster, 2, b"before")
     snapshots = {}

@@ -63,7 +63,7 @@ def test_an_expiry_keeps_values_that_no_client_has_seen(conflicts: str) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_ttl_extension_no_expired_value_returns() -> None:
+def test_an_expired_value_never_returns_unless_its_ttl_was_extended() -> None:
     cluster = two_regions()
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
@@ -110,7 +110,7 @@ def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_p
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize(("change", "old"), [("PERSIST @", 2_000), ("EXISTS @", 0)])
-def test_a_context_does_not_remove_the_expired_members_of_a_large_collection(
+def test_a_write_with_a_context_keeps_the_expired_members_of_a_large_collection(
     conflicts: str, change: str, old: int
 ) -> None:
     cluster = two_regions()
@@ -123,7 +123,7 @@ def test_a_context_does_not_remove_the_expired_members_of_a_large_collection(
 
 
 @pytest.mark.extended
-def test_a_context_does_not_remove_the_expired_counters_of_a_large_collection() -> None:
+def test_a_write_with_a_context_keeps_the_expired_counters_of_a_large_collection() -> None:
     cluster = two_regions()
     cluster.call(US, on_numbered_key(0, "ZINCRBY @ 100 a; wait 500"))
     prolong(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
@@ -134,7 +134,7 @@ def test_a_context_does_not_remove_the_expired_counters_of_a_large_collection() 
     ]
 
 
-def test_a_copy_does_not_remove_a_string_that_had_expired() -> None:
+def test_a_copy_command_keeps_an_expired_string_whose_ttl_may_have_been_extended() -> None:
     cluster = two_regions()
     cluster.call(EU, on_numbered_key(0, "SET @x tea"))
     prolong(cluster, 0, "SET @ milk")
@@ -143,7 +143,7 @@ def test_a_copy_does_not_remove_a_string_that_had_expired() -> None:
 
 
 @pytest.mark.parametrize("drain", ["GETDEL @", "GETSET @ 0"])
-def test_batched_resets_and_increments_add_up_beside_an_expired_counter(drain: str) -> None:
+def test_batched_resets_and_increments_add_up_on_a_key_with_an_expired_counter(drain: str) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 100; PEXPIRE @ 5; wait 10; INCR @"))
     lines = ["INCRBY @ 2", "INCRBY @ 4", drain, "INCRBY @ 8", drain, "INCRBY @ 16"]
@@ -159,7 +159,7 @@ def any_record_of(cluster: Any, number: int) -> Record:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("change", ["EXISTS @", "PERSIST @"])
-def test_the_context_of_a_reply_keeps_expired_elements_expired(change: str) -> None:
+def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(change: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the element.
@@ -195,7 +195,7 @@ def test_a_key_that_keeps_expiring_stays_writable_and_small(creation: str) -> No
     assert max(len(record.siblings), len(record.clock)) <= EXPIRED_STRINGS_MAX + 4
 
 
-def test_a_context_is_accepted_after_its_version_was_collected() -> None:
+def test_a_context_is_accepted_after_its_version_was_garbage_collected() -> None:
     cluster = SmallCluster(options=OPTIONS)
     node = deleted(cluster)[0]
     context = cluster.get(node, b"k").context
@@ -229,7 +229,7 @@ def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_replaced_ttl_does_not_apply_to_retained_elements() -> None:
+def test_a_replaced_ttl_does_not_apply_to_retained_expired_elements() -> None:
     cluster = two_regions()
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
@@ -240,7 +240,7 @@ def test_a_replaced_ttl_does_not_apply_to_retained_elements() -> None:
     "write", ["KV.DEL @ CTX ?", "KV.PUT @ v CTX ?; KV.DEL @ CTX ?", "KV.DEL @ CTX ?; INCR @; KV.DEL @ CTX ?"]
 )
 @pytest.mark.parametrize("addition", ["SADD @ old", "INCR @", f"SADD @ {MEMBERS}"], ids=["set", "counter", "large"])
-def test_retained_values_keep_the_ttl_that_expired_them(addition: str, write: str) -> None:
+def test_retained_expired_values_keep_their_original_ttl(addition: str, write: str) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, addition))
     cluster.part(cluster.first, cluster.fallback)
@@ -295,7 +295,7 @@ DRAINS = [
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("creation", CREATIONS)
-def test_reading_and_resetting_a_counter_keeps_the_other_sides_increments(conflicts: str, creation: str) -> None:
+def test_a_read_and_reset_of_a_counter_keeps_increments_from_across_a_partition(conflicts: str, creation: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (writes, total, ttl_s) in enumerate(DRAINS):
         assert across_a_partition(cluster, creation, "INCRBY @ 7", writes, key) == b"%d" % total, writes
@@ -343,7 +343,9 @@ def test_ttl_changes_may_race_with_counter_resets(seed: int) -> None:
         ("SET @ 50 EX 1000", "APPEND @ 0", "DEL @; HSET @ a b"),
     ],
 )
-def test_a_number_that_loses_to_a_later_write_does_not_pass_on_its_ttl(creation: str, drain: str, later: str) -> None:
+def test_a_counter_that_loses_to_a_later_write_does_not_pass_its_ttl_to_that_write(
+    creation: str, drain: str, later: str
+) -> None:
     cluster = tagged_cluster("conflicts=lww ttl=10")
     cluster.call(cluster.first, on_numbered_key(0, creation))
     cluster.part(cluster.first, cluster.fallback)
@@ -406,7 +408,7 @@ def test_a_counter_reset_that_hides_increments_is_caught() -> None:
         ("INCR @; EXPIRE @ 500; GETSET @ 0; SET @ 0", False),
     ],
 )
-def test_only_a_reset_counter_with_a_ttl_keeps_elements(writes: str, has_elements: bool) -> None:
+def test_only_a_counter_with_a_ttl_retains_elements_after_a_reset(writes: str, has_elements: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"{writes}; wait 100; PING"))
     record = record_at(cluster, cluster.second, b"{k}0")

@@ -93,7 +93,9 @@ def names_the_next_step(error: StartupError) -> bool:
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json", "lock"])
-def test_a_node_keeps_its_identity_or_reports_the_damaged_file(node: dict[str, bytes], folder: Path, name: str) -> None:
+def test_a_node_with_a_damaged_identity_file_keeps_its_identity_or_reports_the_damage(
+    node: dict[str, bytes], folder: Path, name: str
+) -> None:
     whole = load_identity(write_store_files(folder / "n1", node))
     started = refused = 0
     for what, content in damaged_variants(node[name], TRIED_MAX):
@@ -124,7 +126,7 @@ def test_a_missing_file_is_not_mistaken_for_a_new_node(node: dict[str, bytes], f
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_waiting_node_keeps_its_identity_or_reports_the_damaged_file(folder: Path) -> None:
+def test_a_joining_node_with_a_damaged_file_keeps_its_identity_or_reports_the_damage(folder: Path) -> None:
     port = free_base_port()
     configuration = NodeConfiguration(
         name="n4",
@@ -220,7 +222,9 @@ def start_and_read(path: Path) -> tuple[str, dict[str, bytes]]:
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_with_a_damaged_marker_starts_and_says_so(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_real_node_with_a_damaged_marker_file_starts_and_logs_the_damage(
+    node: dict[str, bytes], tmp_path: Path
+) -> None:
     path = write_store_files(tmp_path / "n1", node)
     (file,) = path.rglob("engine.state")
     content = file.read_bytes()
@@ -235,7 +239,9 @@ def test_a_real_node_with_a_damaged_marker_starts_and_says_so(node: dict[str, by
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_refuses_to_start_with_a_one_line_error(node: dict[str, bytes], tmp_path: Path) -> None:
+def test_a_real_node_with_a_damaged_file_refuses_to_start_with_a_one_line_error(
+    node: dict[str, bytes], tmp_path: Path
+) -> None:
     flipped = bytes([node["identity.json"][0] ^ 1]) + node["identity.json"][1:]
     done = run_cli("start", "--data", str(write_store_files(tmp_path / "n1", {**node, "identity.json": flipped})))
     message = done.stderr.decode()
@@ -351,7 +357,7 @@ def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["engine.state", "engine.high-water-mark"])
-def test_a_store_without_its_marker_files_is_treated_as_suspect(
+def test_a_store_without_its_marker_files_is_treated_as_possibly_incomplete(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     name = newest_file_with(store, part)
@@ -452,7 +458,7 @@ def test_the_recorded_log_length_is_updated_after_the_write(folder: Path) -> Non
 
 
 @pytest.mark.extended
-def test_tables_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
+def test_table_files_that_the_manifest_does_not_list_yet_are_not_reported_as_damage(
     store: dict[str, bytes], folder: Path
 ) -> None:
     """A process that dies while it writes or merges tables leaves some that its manifest does not mention."""

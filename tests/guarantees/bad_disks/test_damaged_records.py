@@ -221,7 +221,7 @@ def test_a_node_killed_during_tombstone_collection_recovers_and_finishes_it(vict
     assert all(cluster.values(write_replicas[victim], key, r=3) == [] for key in KEYS)
 
 
-def test_a_sweep_yields_the_event_loop() -> None:
+def test_the_background_sweep_yields_the_event_loop() -> None:
     """Other work runs between any two steps of the sweep, however much data it has to scan."""
     cluster = SmallCluster(size=1, options=OPTIONS)
     for index in range(2 * SCAN_CHUNK_RECORDS + 7):

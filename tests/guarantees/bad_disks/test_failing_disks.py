@@ -86,7 +86,7 @@ def test_a_write_that_could_not_be_stored_is_not_acknowledged() -> None:
     assert result.kind == "unknown"
 
 
-def test_a_restart_on_a_good_disk_lifts_the_fence() -> None:
+def test_a_node_with_a_failed_disk_accepts_writes_again_after_a_restart_on_a_good_disk() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.engines[1].failure = StorageError(ERRORS[1])
     cluster.put(1, b"k", b"v")
@@ -227,7 +227,7 @@ WAYS: dict[str, tuple[Callable[[Path], object], str]] = {
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("way", list(WAYS))
-def test_a_vanished_directory_is_noticed(tmp_path: Path, way: str) -> None:
+def test_a_node_detects_that_its_data_directory_has_vanished(tmp_path: Path, way: str) -> None:
     store = place(tmp_path / "n1" / "store")
     presence = DirectoryCheck(store, store / "rocksdb")
     presence.check()
@@ -265,7 +265,7 @@ def test_a_node_without_its_directory_accepts_no_writes() -> None:
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_a_real_node_is_fenced_within_seconds(cluster: RealCluster) -> None:
+def test_a_real_node_with_a_failed_disk_stops_accepting_writes_within_seconds(cluster: RealCluster) -> None:
     member = cluster.members[1]
     directory = cluster.plan.data_path(member)
 

@@ -30,7 +30,7 @@ LIMIT = 100 * KIB
 
 
 @pytest.mark.parametrize("piece", [64 * KIB, 10 * KIB + 1])
-def test_a_value_above_the_limit_is_dropped_as_it_arrives(piece: int) -> None:
+def test_a_value_above_the_size_limit_is_discarded_as_it_arrives(piece: int) -> None:
     session = Session(value_bytes_max=LIMIT)
     refused = command("SET", "k", b"x" * (4 * MIB))
     data = refused + command("MSET", "a", 1, "b", b"x" * (LIMIT + 1), "c", 3) + command("SET", "k", b"x" * LIMIT)
@@ -57,7 +57,7 @@ def test_a_changed_value_size_limit_applies_to_connected_clients() -> None:
     assert session.error("SET", "k", b"x" * (LIMIT + 1)).startswith(f"ERR a value has at most {LIMIT}")
 
 
-def test_half_sent_commands_of_all_clients_are_bounded_together() -> None:
+def test_partly_received_commands_of_all_clients_share_one_memory_limit() -> None:
     clock = FakeClock()
     memory = ClientMemory(clock, 10 * LIMIT, 5 * LIMIT)
     first = Session(memory=memory)
@@ -162,7 +162,7 @@ def test_a_client_that_does_not_read_leaves_room_for_others() -> None:
     assert clients.ask("GET", "big") == VALUE
 
 
-def test_values_from_another_node_are_bounded_when_they_arrive() -> None:
+def test_values_fetched_from_another_node_count_towards_the_clients_memory_limit() -> None:
     """The size of the values is not known in advance. Only the client that requested too many is disconnected."""
     clients = Clients(bytes_max=10 * SHARE, size=5)
     keys = [f"k{i}" for i in range(200)]

@@ -51,7 +51,7 @@ def bad_seeds() -> Iterator[dict[str, str]]:
         yield found | {locked.seeds: "Authentication required"}
 
 
-def test_a_good_seed_is_found_behind_all_kinds_of_bad_ones(flavour: str) -> None:
+def test_a_client_finds_the_one_good_seed_among_all_kinds_of_bad_ones(flavour: str) -> None:
     async def main(good: FakeCluster, seeds: list[str]) -> None:
         async with connected(flavour, ",".join([*seeds, good.seeds]), timeout_ms=20_000) as db:
             await db.bucket("b").put("k", 1)
@@ -116,7 +116,7 @@ def test_a_permanent_error_is_raised_immediately(flavour: str) -> None:
 
 
 @pytest.mark.parametrize("trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", FULL, CLOSE])
-def test_a_call_outlasts_more_failures_than_there_are_nodes(flavour: str, trouble: object) -> None:
+def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, trouble: object) -> None:
     """All attempts belong to one operation, whatever their outcomes."""
     left = 15
 
@@ -245,7 +245,7 @@ def test_no_request_reaches_another_cluster_at_the_same_addresses(
         asyncio.run(main(ours))
 
 
-def test_clients_avoid_one_address_that_another_cluster_has_taken(flavour: str) -> None:
+def test_clients_avoid_an_address_that_another_cluster_has_taken_over(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
         async with connected(flavour, ours.seeds) as db:
             bucket = db.bucket("b")

@@ -68,7 +68,7 @@ def is_client_code(code: CodeType) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("connected", [True, False])
-def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
+def test_a_client_call_can_be_interrupted_at_any_instruction(connected: bool) -> None:
     with FakeCluster(2) as cluster, quorate.connect(cluster.seeds, timeout_ms=10_000) as db:
         bucket = db.bucket("b")
         bucket.put("a", "a")
@@ -91,7 +91,7 @@ def test_a_call_may_be_interrupted_anywhere(connected: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # A recorded warning would keep its client alive.
-def test_connecting_may_be_interrupted_anywhere() -> None:
+def test_connecting_can_be_interrupted_at_any_instruction() -> None:
     of_other_tests = set(threading.enumerate())
     with FakeCluster(1) as cluster:
         instruction = 0
@@ -204,7 +204,7 @@ def test_a_loop_over_results_may_be_interrupted_anywhere(
 
 
 @pytest.mark.slow
-def test_a_task_may_be_cancelled_at_any_time() -> None:
+def test_an_asyncio_task_that_uses_the_client_can_be_cancelled_at_any_time() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=60_000) as db:
             bucket = db.bucket("b")

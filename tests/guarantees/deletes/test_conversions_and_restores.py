@@ -64,7 +64,7 @@ def test_a_later_tombstone_does_not_revive_expired_elements(conflicts: str, addi
 
 
 @to_single_values
-def test_a_value_written_after_the_expiry_survives(conflicts: str) -> None:
+def test_a_value_written_after_an_expiry_survives_a_conversion(conflicts: str) -> None:
     cluster = merged("SET @ 100 EX 2; wait 50", "INCR @; DEL @; SADD @ a; wait 2500; SADD @ b")
     before = cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @"))
     convert(cluster, conflicts)
@@ -205,7 +205,7 @@ def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("source", [None, Source.WRITABLE])
-def test_a_restore_leaves_out_expired_increments(conflicts: str, source: Source | None) -> None:
+def test_a_restore_does_not_revive_expired_increments(conflicts: str, source: Source | None) -> None:
     backup, target = backup_of(with_later_string("INCRBY @ 5")), tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for _ in range(2):
@@ -331,7 +331,9 @@ def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms:
 
 @to_single_values
 @HISTORIES
-def test_a_conversion_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
+def test_a_bucket_conversion_keeps_live_collection_elements(
+    conflicts: str, early: str, late: str, read: str, expected: object
+) -> None:
     cluster = three_sides(early, late)
     assert agreed_reply(cluster, read) == expected
     convert(cluster, conflicts)
@@ -342,7 +344,9 @@ def test_a_conversion_keeps_live_elements(conflicts: str, early: str, late: str,
 @pytest.mark.extended
 @to_single_values
 @HISTORIES
-def test_a_restore_keeps_live_elements(conflicts: str, early: str, late: str, read: str, expected: object) -> None:
+def test_a_restore_keeps_live_collection_elements(
+    conflicts: str, early: str, late: str, read: str, expected: object
+) -> None:
     backup, target = backup_of(three_sides(early, late)), tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for source in (None, Source.WRITABLE):
@@ -380,7 +384,7 @@ def after_isolated_writes(properties: list[str], steps: list[tuple[int, str]]) -
 
 @pytest.mark.extended
 @to_single_values
-def test_an_overridden_ttl_does_not_return(conflicts: str) -> None:
+def test_an_overridden_ttl_does_not_return_after_a_conversion_or_restore(conflicts: str) -> None:
     steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
     cluster = after_isolated_writes(["ttl=200"], steps)
     before = agreed_reply(cluster, "PEXPIRETIME @")
@@ -390,7 +394,7 @@ def test_an_overridden_ttl_does_not_return(conflicts: str) -> None:
 
 @pytest.mark.extended
 @to_single_values
-def test_a_persisted_key_ignores_a_later_ttl_of_the_bucket(conflicts: str) -> None:
+def test_a_key_made_permanent_ignores_a_later_bucket_ttl(conflicts: str) -> None:
     cluster = after_isolated_writes([], [(2, "SET @ 1 EX 100; PERSIST @"), (1, "INCR @"), (0, "SET @ 100")])
     convert(cluster, conflicts)
     assert cluster.call(cluster.first, on_numbered_key(0, "KV.BUCKET b ttl=50; wait 1000; INCR @; TTL @")) == -1
@@ -463,7 +467,7 @@ def test_an_unchosen_proposal_does_not_change_a_converted_key() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "siblings", "none"])
-def test_a_later_backup_of_another_cluster_replaces_an_earlier_one(conflicts: str) -> None:
+def test_restoring_a_later_backup_of_another_cluster_replaces_an_earlier_restore(conflicts: str) -> None:
     old, backup = with_lost_proposal(PutRequest(b"b", b"k", changes=add(20)))
     decided = backed_up(old)
     old.put(1, b"k", changes=add(300))
@@ -497,7 +501,7 @@ def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() 
 
 @to_single_values
 @pytest.mark.parametrize("operation", [0, 7])
-def test_a_sibling_whose_lifetime_was_removed_after_the_backup_stays(conflicts: str, operation: int) -> None:
+def test_a_restore_keeps_a_sibling_whose_ttl_was_removed_after_the_backup(conflicts: str, operation: int) -> None:
     """The backup's copy has expired, so the restore would keep the other sibling, which the conversion dropped."""
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context

@@ -69,7 +69,7 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
     assert epochs(cluster) == ceilings, "no version was minted"
 
 
-def test_a_value_overwritten_by_an_expired_one_stays_overwritten() -> None:
+def test_an_overwritten_value_does_not_return_when_its_successor_expires() -> None:
     """A replica missed the value with the TTL, and still holds the previous value, which has none."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"k")[0]
@@ -131,7 +131,7 @@ def with_a_slow_clock(conflicts: str) -> RedisCluster:
 
 
 @every_kind
-def test_a_change_delayed_beyond_its_expiry_expires_the_key(conflicts: str) -> None:
+def test_a_ttl_change_that_arrives_after_its_own_expiry_time_expires_the_key(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     for key, written in enumerate(["SET @ v", "SET @ 1; INCR @", "INCR @", "SADD @ a"]):
         cluster.call(cluster.first, on_numbered_key(key, f"wait 2000; {written}"))
@@ -160,7 +160,7 @@ def test_an_expiry_in_the_past_removes_the_key_immediately(conflicts: str) -> No
         ] == transcript
 
 
-def test_an_expiry_long_ago_does_not_skip_the_grace_period() -> None:
+def test_an_expiry_time_far_in_the_past_does_not_skip_the_tombstone_grace_period() -> None:
     now_ms = 1_000 * CLOCK_SKEW_MAX_MS
     ended = change_expiry(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]), 1, now_ms, False)
     assert not collectable(ended, now_ms - CLOCK_SKEW_MAX_MS)

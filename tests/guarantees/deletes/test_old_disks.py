@@ -295,7 +295,7 @@ def values(cluster: MembershipCluster) -> list[list[bytes]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("store", ["a snapshot", "its last store"])
-def test_a_node_that_has_left_is_refused_and_the_ring_stays(store: str) -> None:
+def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: str) -> None:
     cluster, stores = removed("left")
     members = cluster.running()
     rings = {number: cluster.nodes[number].ring() for number in members}

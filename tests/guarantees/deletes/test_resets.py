@@ -76,7 +76,7 @@ def test_a_hyperloglog_count_stays_exact_after_more_partitions_than_it_has_sketc
 
 @pytest.mark.parametrize("delay_ms", range(4))
 @pytest.mark.parametrize("reset", ["KV.DEL b:{k}", "RENAME b:{k} b:{k}2"])
-def test_a_reset_that_races_with_an_addition_removes_the_earlier_elements(reset: str, delay_ms: int) -> None:
+def test_a_hyperloglog_reset_that_races_with_an_add_removes_the_earlier_elements(reset: str, delay_ms: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, add(50, 51)))
@@ -93,7 +93,7 @@ def test_a_delete_with_a_context_removes_the_elements_that_were_read_or_is_refus
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(first_left, end)
 
 
-def test_the_log_and_older_sketches_are_dropped_once_no_reset_can_be_in_flight() -> None:
+def test_old_hyperloglog_sketches_are_dropped_once_no_reset_can_be_in_flight() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 5))
     cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
@@ -105,7 +105,7 @@ def test_the_log_and_older_sketches_are_dropped_once_no_reset_can_be_in_flight()
 
 
 @pytest.mark.parametrize("moved", [False, True])
-def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
+def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -119,7 +119,7 @@ def test_a_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(m
 
 
 @pytest.mark.slow
-def test_a_context_removes_the_elements_that_were_read_beside_many_expired_sketches() -> None:
+def test_a_hyperloglog_context_removes_the_elements_that_were_read_despite_expired_sketches() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -127,7 +127,7 @@ def test_a_context_removes_the_elements_that_were_read_beside_many_expired_sketc
 
 
 @pytest.mark.slow
-def test_the_count_is_exact_if_a_region_becomes_too_slow_soon_after_a_connection_has_ended() -> None:
+def test_a_hyperloglog_count_is_exact_if_a_region_slows_down_right_after_a_disconnect() -> None:
     cluster = two_regions()
     cluster.cut(EU, 3)
     cluster.cut(EU, 5)
@@ -145,7 +145,7 @@ def test_the_count_is_exact_if_a_region_becomes_too_slow_soon_after_a_connection
 
 
 @pytest.mark.extended
-def test_the_count_is_exact_if_a_clock_steps_back_before_the_partition() -> None:
+def test_a_hyperloglog_count_is_exact_if_a_clock_steps_back_before_a_partition() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     cluster.ports[cluster.first].skew_ms -= 20_000
@@ -153,7 +153,7 @@ def test_the_count_is_exact_if_a_clock_steps_back_before_the_partition() -> None
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(50, 3_050)
 
 
-def test_a_context_from_after_an_earlier_reset_is_refused_when_the_log_is_gone() -> None:
+def test_a_hyperloglog_context_from_an_earlier_reset_is_refused_once_the_log_is_gone() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 5))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

@@ -37,7 +37,7 @@ from tests.property.pure_replicas import (
     production_actor_rule,
 )
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep
-from tests.unit.exchange_cluster import exchange, plant, record_of, started
+from tests.unit.exchange_cluster import exchange, plant, record_of, start_exchange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -81,7 +81,7 @@ def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_repl
     assert gone(cluster)
 
 
-def test_a_read_repair_sent_before_the_confirmation_is_dropped_after_the_removal() -> None:
+def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_collected() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = slow_third(cluster)
     place = next(place for place in cluster.engines[write_replicas[2]].data if place[0] == Space.DATA)
@@ -121,7 +121,7 @@ def test_a_long_delayed_repair_reply_is_ignored(held_up_ms: float, taken: bool) 
         transmit(sender, target, message)
 
     cluster.transmit = holding_up
-    under_way = started(cluster, 1, 2)
+    under_way = start_exchange(cluster, 1, 2)
     cluster.world.run(held_up_ms)
     background.take = take
     assert under_way.finish().received == int(taken)
@@ -211,7 +211,7 @@ def test_a_replica_from_an_old_snapshot_discards_its_data_and_revives_nothing() 
 # --- A hint holds back the collection of its key. Compare scylladb#23712, scylladb#24415.
 
 
-def test_a_key_is_not_collected_while_any_node_holds_a_hint_for_it() -> None:
+def test_a_tombstone_is_not_collected_while_any_node_holds_a_hint_for_its_key() -> None:
     """All replicas agree that the key is deleted. One fallback, which cannot reach its replica, still holds the
     value."""
     cluster = SmallCluster(size=5, options=OPTIONS)
@@ -304,7 +304,7 @@ def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> N
 
 
 @pytest.mark.extended
-def test_a_node_that_is_cut_off_while_a_spare_replaces_it_revives_no_deleted_value() -> None:
+def test_a_cut_off_node_that_was_replaced_revives_no_deleted_value() -> None:
     cluster = cluster_without_one()
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
@@ -343,7 +343,7 @@ def put_delete_collect_put(choose_actor: ActorChoice) -> tuple[PureReplicas, int
     return replicas, created_again
 
 
-def test_a_key_created_again_survives_the_late_tombstone() -> None:
+def test_a_recreated_key_survives_a_late_copy_of_its_old_tombstone() -> None:
     replicas, created_again = put_delete_collect_put(production_actor_rule)
     replicas.exchange_all()
     for store in replicas.stores:
@@ -373,7 +373,7 @@ def test_a_late_copy_of_the_deleted_value_does_not_come_back(hands_off_to: int) 
         assert live_values(store) == [b"%d" % created_again]
 
 
-def test_a_put_concurrent_with_the_delete_is_kept_with_the_tombstone() -> None:
+def test_a_put_concurrent_with_a_delete_is_kept_beside_the_tombstone() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -387,7 +387,7 @@ def test_a_put_concurrent_with_the_delete_is_kept_with_the_tombstone() -> None:
         assert live_values(store) == [b"%d" % concurrent]
 
 
-def test_a_tombstone_that_arrives_after_its_collection_leaves_the_new_value() -> None:
+def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new_value() -> None:
     """A copy of the tombstone stays in flight, longer than any real message can, while all replicas collect theirs."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback, *_) = cluster.preference_list(b"k")
@@ -519,7 +519,7 @@ def _exchanging(initiator: int, peer: int) -> TransferScenario:
         # The node's hints are lost, so only the exchange can bring it the delete.
         lose_hints(cluster, number)
     cluster.heal()
-    under_way = started(cluster, write_replicas[initiator], write_replicas[peer])
+    under_way = start_exchange(cluster, write_replicas[initiator], write_replicas[peer])
     moving.ended = lambda: bool(under_way.ended)
     return moving
 
@@ -556,7 +556,7 @@ def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], Tr
 @pytest.mark.parametrize(
     "begin", [replica_being_filled, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it]
 )
-def test_a_delete_that_is_not_sent_to_the_transfers_receiver_is_not_lost(begin: Callable[[], TransferScenario]) -> None:
+def test_a_delete_survives_a_transfer_whose_receiver_never_got_it(begin: Callable[[], TransferScenario]) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
     steps = begin().run_on(STEPS_MAX)
     for step in range(steps + 1):

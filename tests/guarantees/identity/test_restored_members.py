@@ -46,7 +46,7 @@ def decide(cluster: SmallCluster, node: int, bucket: bytes, **changes: str) -> A
 
 @pytest.mark.extended
 @pytest.mark.parametrize("copy", ["of a stopped node", "of a running node"])
-def test_no_decided_change_is_lost_or_decided_twice(copy: str) -> None:
+def test_restoring_a_member_loses_no_decided_change_and_decides_none_twice(copy: str) -> None:
     cluster = SmallCluster(anti_entropy=True)
     if copy == "of a stopped node":
         cluster.nodes[2].stop()
@@ -79,11 +79,11 @@ def test_no_decided_change_is_lost_or_decided_twice(copy: str) -> None:
 @pytest.mark.sources
 def test_a_restored_voter_that_votes_is_caught() -> None:
     with caught("a-voter-that-was-set-back-votes"):
-        test_no_decided_change_is_lost_or_decided_twice("of a running node")
+        test_restoring_a_member_loses_no_decided_change_and_decides_none_twice("of a running node")
 
 
 @pytest.mark.extended
-def test_force_helps_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
+def test_force_recovers_the_cluster_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
     """n1 never comes back."""
     cluster = SmallCluster(anti_entropy=True)
     snapshot = dict(cluster.engines[2].data)
@@ -101,7 +101,7 @@ def test_force_helps_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
 
 
 @pytest.mark.extended
-def test_force_helps_if_most_members_were_restored() -> None:
+def test_force_recovers_the_cluster_if_most_members_were_restored() -> None:
     """Two of three members were restored, so no member knows what those two may have decided."""
     cluster = SmallCluster(anti_entropy=True)
     snapshots = {number: dict(cluster.engines[number].data) for number in (2, 3)}
@@ -152,7 +152,7 @@ def test_a_voter_regains_its_vote_soon_after_a_power_failure(dead: int) -> None:
     assert isinstance(decide(cluster, alive[0], b"b", ttl="60"), Admin)
 
 
-def test_a_change_right_after_a_power_failure_waits_for_the_votes() -> None:
+def test_a_metadata_change_right_after_a_power_failure_waits_until_members_can_vote() -> None:
     cluster = SmallCluster()
     for number in (1, 2, 3):
         cluster.kill(number)
@@ -271,7 +271,7 @@ def restore_member(machine_restarts: bool) -> MembershipCluster:
 
 
 @pytest.mark.parametrize("machine_restarts", [False, True])
-def test_a_restored_founder_serves_when_the_others_have_connected(machine_restarts: bool) -> None:
+def test_a_restored_founder_serves_once_the_other_members_have_connected(machine_restarts: bool) -> None:
     cluster = restore_member(machine_restarts)
     cluster.world.run(HESITATION_MS / 2)
     for result in (cluster.get(1, KEY, 1), cluster.put(1, KEY, b"second", w=1)):

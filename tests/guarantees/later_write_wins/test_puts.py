@@ -146,7 +146,7 @@ def test_a_single_writer_without_contexts_is_never_refused() -> None:
 
 @always_writable
 @pytest.mark.parametrize("ahead_ms", [0, -60_000, 60_000])
-def test_a_put_replaces_values_that_its_coordinator_has_missed(conflicts: str, ahead_ms: int) -> None:
+def test_a_put_replaces_values_that_its_coordinator_has_not_seen(conflicts: str, ahead_ms: int) -> None:
     """The first put is on two replicas; the second goes to the third, which the first has not reached yet."""
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts, strict="true")
@@ -170,7 +170,7 @@ def test_a_put_replaces_values_that_its_coordinator_has_missed(conflicts: str, a
 @pytest.mark.sources
 def test_a_puts_second_round_without_a_new_version_is_caught() -> None:
     with caught("the-second-round-never-makes-a-new-event"):
-        test_a_put_replaces_values_that_its_coordinator_has_missed("lww", 60_000)
+        test_a_put_replaces_values_that_its_coordinator_has_not_seen("lww", 60_000)
 
 
 # --- Compare riak_kv#1648.
@@ -243,7 +243,7 @@ def test_simultaneous_puts_leave_at_least_one_value(seed: int) -> None:
     assert cluster.values(1, b"k", r=3)
 
 
-def test_a_retry_at_another_node_issues_its_own_versions() -> None:
+def test_a_put_retried_at_another_node_gets_its_own_versions() -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts="lww"))
     assert isinstance(cluster.put(3, b"k", b"one", operation=7), PutResult)
     cluster.world.run(100)

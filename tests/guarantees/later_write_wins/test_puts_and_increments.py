@@ -62,7 +62,7 @@ def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, se
         pytest.param(f"{add_members_command('HSET', 'f', 200)}; HINCRBY @ n 8", "HINCRBY @ n 1", 9, id="large"),
     ],
 )
-def test_a_put_and_a_write_that_each_see_the_other_are_ordered(
+def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
     conflicts: str, put: str, left: bytes | None, before: str, write: str, reply: int
 ) -> None:
     cluster = SlowLinks(conflicts)
@@ -76,7 +76,7 @@ def test_a_put_and_a_write_that_each_see_the_other_are_ordered(
 
 
 @always_writable
-def test_an_increment_counts_from_a_put_that_ends_between_its_read_and_its_write(conflicts: str) -> None:
+def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_write(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     writer = begin(cluster, first, "INCR @", 1.5)
@@ -89,7 +89,7 @@ def test_an_increment_counts_from_a_put_that_ends_between_its_read_and_its_write
 
 @always_writable
 @pytest.mark.parametrize("puts", [1, 20])
-def test_an_increment_that_begins_between_the_rounds_of_a_put_counts_from_it(conflicts: str, puts: int) -> None:
+def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put(conflicts: str, puts: int) -> None:
     cluster = SlowLinks(conflicts)
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}
@@ -106,7 +106,7 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_counts_from_it(con
 
 @always_writable
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_an_increment_counts_from_a_put_that_its_coordinator_has_missed(conflicts: str, is_silent: bool) -> None:
+def test_an_increment_builds_on_a_put_that_its_coordinator_has_missed(conflicts: str, is_silent: bool) -> None:
     cluster = SlowLinks(conflicts)
     first, third = cluster.first, third_of(cluster)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 8; wait 3"))
@@ -118,7 +118,7 @@ def test_an_increment_counts_from_a_put_that_its_coordinator_has_missed(conflict
 
 
 @always_writable
-def test_writes_without_a_race_do_not_wait(conflicts: str) -> None:
+def test_puts_and_increments_that_do_not_race_do_not_wait(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     for number, node in enumerate(cluster.nodes, 1):
         for put in ("SET @ 1", f"KV.PUT @ 1 OP {number}", "DEL @"):
@@ -294,7 +294,7 @@ def test_an_increment_survives_after_a_put_that_missed_no_write(conflicts: str, 
 
 
 @always_writable
-def test_a_replica_learns_of_the_put_in_the_second_round_of_its_own_increment(conflicts: str) -> None:
+def test_an_increment_learns_of_a_concurrent_put_in_its_second_round(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, first): []}
@@ -340,7 +340,7 @@ def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> No
 
 
 @always_writable
-def test_a_delete_that_has_missed_only_strings_leaves_a_later_increment(conflicts: str) -> None:
+def test_a_delete_that_missed_only_strings_keeps_a_later_increment(conflicts: str) -> None:
     cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
     assert agreed_reply(cluster, "GET @") == b"1"
 

@@ -65,7 +65,7 @@ def test_a_write_that_read_a_puts_first_round_also_replaces_its_second_round(new
     assert [cluster.values(node, b"k", r=3) for node in (1, 2, 3)] == [[new] if new else []] * 3
 
 
-def test_a_reader_of_two_simultaneous_puts_can_delete_both() -> None:
+def test_a_client_that_read_two_simultaneous_puts_can_delete_both() -> None:
     cluster = SmallCluster()
     cluster.delay_ms[3] = 20
     answers: list[Any] = []
@@ -143,7 +143,7 @@ def test_a_puts_second_round_stays_hidden_if_it_races_with_an_edit(write: str, l
     assert [cluster.read(node)[1] for node in cluster.nodes] == [expected] * 4
 
 
-def test_a_put_with_an_operation_id_does_not_repeat_over_an_edit() -> None:
+def test_a_put_with_an_operation_id_does_not_overwrite_a_later_edit_when_it_repeats() -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {(setter, other): [], (editor, setter): []}
@@ -266,7 +266,7 @@ def test_a_retry_at_another_node_is_not_revived_in_any_message_order(conflicts: 
         ("KV.PUT b:{k} 100 OP 7", "INCR b:{k}", b"101"),
     ],
 )
-def test_a_retry_across_a_partition_keeps_a_write_that_has_read_it(
+def test_a_retry_across_a_partition_keeps_a_write_that_has_read_its_first_attempt(
     conflicts: str, first: str, write: str, value: bytes
 ) -> None:
     cluster = SlowLinks(conflicts)
@@ -284,7 +284,7 @@ def test_a_retry_across_a_partition_keeps_a_write_that_has_read_it(
 
 
 @always_writable
-def test_a_context_replaces_a_retry_at_a_node_that_never_had_the_value(conflicts: str) -> None:
+def test_a_context_replaces_a_retried_put_at_a_node_that_never_had_the_value(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     editor, other, setter = cluster.preference_list(b"{k}")[0]
     cluster.held = {link: [] for link in permutations(cluster.nodes, 2)}
@@ -325,7 +325,7 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
-def test_the_second_round_of_a_retried_delete_keeps_a_write_that_has_read_it(conflicts: str, write: str) -> None:
+def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflicts: str, write: str) -> None:
     cluster, (editor, other, deleter) = cluster_with_held_links(conflicts)
     cluster.begin(deleter, "KV.DEL b:{k} OP 7")
     cluster.begin(other, "KV.DEL b:{k} OP 7")
@@ -394,7 +394,7 @@ def test_last_write_wins_picks_the_same_edit_attempt_in_every_merge_order() -> N
     assert [one.value for one in live_siblings(reduce(merge, replicas), 0)] == [b"new"]
 
 
-def test_a_full_list_of_replaced_operations_drops_the_oldest() -> None:
+def test_a_full_list_of_replaced_operation_ids_drops_the_oldest() -> None:
     cluster = SlowLinks("siblings")
     context, names = cluster.call(cluster.first, "KV.PUT b:{k} v OP first").decode(), []
     for number in range(2 * ENDED_MAX):
@@ -409,7 +409,7 @@ def test_ids_of_read_values_and_ids_of_retries_do_not_evict_each_other() -> None
     assert latest_of(read) == read[-ENDED_MAX:]
 
 
-def test_the_second_round_of_a_set_keeps_an_increment_of_its_value() -> None:
+def test_the_second_round_of_a_put_keeps_an_increment_of_the_puts_value() -> None:
     cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.be_impatient(editor)
     cluster.begin(other, "SET b:{k} 7")
@@ -446,7 +446,7 @@ def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[El
     return write, replies, write.result()
 
 
-def test_a_second_round_rewrites_only_the_surviving_members() -> None:
+def test_the_second_round_of_a_collection_write_rewrites_only_the_surviving_members() -> None:
     *_, base = written(Record({}, []), 1, 1, Change(ASSIGN, b"hc", b"0"))
     *_, missed = written(base, 3, 2, Change(ASSIGN, b"hb", b"missed"))
     changes = (Change(ASSIGN, b"ha", b"first"), Change(ASSIGN, b"hb", b"first"))

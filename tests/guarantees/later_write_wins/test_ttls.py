@@ -56,7 +56,7 @@ def in_an_hour(cluster: SmallCluster) -> int:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("expiring", ["the coordinator", "another replica", "a node without a replica"])
-def test_a_put_that_races_with_a_change_of_the_lifetime_stays(conflicts: str, expiring: str) -> None:
+def test_a_put_that_races_with_a_ttl_change_survives(conflicts: str, expiring: str) -> None:
     for moment_ms in MOMENTS_MS:
         cluster = SmallCluster(5, defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
         write_replicas, others = cluster.preference_list(b"k")
@@ -101,7 +101,7 @@ def test_an_expiry_also_applies_to_a_retried_write() -> None:
     assert values_and_expiries(cluster, 1) == values_and_expiries(cluster, 3) == []
 
 
-def test_a_key_without_a_value_has_no_lifetime() -> None:
+def test_a_key_without_a_value_has_no_ttl() -> None:
     cluster = SmallCluster()
     assert change(cluster, 1, in_an_hour(cluster)).siblings == []
     put = cluster.put(1, b"k", b"v")
@@ -113,7 +113,7 @@ def test_a_key_without_a_value_has_no_lifetime() -> None:
     assert cluster.bodies(b"k") == before
 
 
-def test_an_expired_value_does_not_reappear_when_its_expiry_is_forgotten() -> None:
+def test_an_expired_value_does_not_reappear_after_its_expiry_record_is_dropped() -> None:
     """A write was retried through another coordinator, and got a TTL while its first version was in flight. Readers use
     the second version, and neither may outlive the TTL."""
     late = Sibling(1, 1, 1 << 16, b"v", operation=7)
@@ -305,7 +305,7 @@ def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflict
 
 @pytest.mark.sources
 @pytest.mark.parametrize("members", [1, 300])
-def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) -> None:
+def test_getex_does_not_change_a_set_that_has_replaced_the_counter_it_read(members: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))
@@ -314,7 +314,7 @@ def test_getex_does_not_touch_a_set_that_has_replaced_the_counter(members: int) 
 
 
 @pytest.mark.sources
-def test_persist_finds_the_ttl_of_the_bucket_on_a_new_value() -> None:
+def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
     cluster = tagged_cluster("ttl=600")
     cluster.call(cluster.first, on_numbered_key(0, "INCR @; PERSIST @"))
     assert reply_when_interrupted(cluster, "PERSIST @", "DEL @; INCR @") == (1, -1)
@@ -342,7 +342,7 @@ def test_the_ttl_of_an_increment_does_not_pass_to_the_next_value(conflicts: str)
 @pytest.mark.sources
 @always_writable
 @pytest.mark.parametrize(("delay_ms", "reply", "members"), [(10, 1, [b"new", b"old"]), (400, 0, [b"new"])])
-def test_persist_replies_1_only_if_it_has_removed_a_lifetime(
+def test_persist_replies_1_only_if_it_has_removed_a_ttl(
     conflicts: str, delay_ms: int, reply: int, members: list[bytes]
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")

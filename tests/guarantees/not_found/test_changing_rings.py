@@ -261,7 +261,9 @@ RAISED_KEYS = [b"k%d" % index for index in range(50)]
     ("before", "after"), [({"n": "1"}, {"n": "3"}), ({"n": "2"}, {"n": "5"}), ({"n": "4"}, {"n": "5"})]
 )
 @always_writable
-def test_every_value_is_found_while_n_is_raised(before: dict[str, str], after: dict[str, str], conflicts: str) -> None:
+def test_every_value_stays_readable_while_the_replica_count_is_raised(
+    before: dict[str, str], after: dict[str, str], conflicts: str
+) -> None:
     cluster = MembershipCluster(5, anti_entropy=True)
 
     def set_bucket(**changes: str) -> None:

@@ -85,7 +85,7 @@ def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
         assert is_unavailable(cluster.get(number, KEY, r=3))
 
 
-def test_a_value_on_one_fallback_is_found_through_other_nodes() -> None:
+def test_a_value_that_only_one_fallback_holds_can_be_read_through_other_nodes() -> None:
     cluster, _, fallbacks = with_replicas_down(3)
     for other in fallbacks[1:]:
         cluster.cut(fallbacks[0], other)
@@ -97,7 +97,7 @@ def test_a_value_on_one_fallback_is_found_through_other_nodes() -> None:
 
 
 @pytest.mark.extended
-def test_a_bounded_number_of_fallbacks_is_asked() -> None:
+def test_a_read_asks_a_bounded_number_of_fallbacks() -> None:
     """With two replicas down, every read of an absent key asks fallbacks."""
     cluster, write_replicas, _ = with_replicas_down(2, size=12)
     never = absent_key(cluster, write_replicas)
@@ -106,7 +106,7 @@ def test_a_bounded_number_of_fallbacks_is_asked() -> None:
     assert sum(isinstance(message, HintedRead | Read) for _, _, message in cluster.sent) == 3
 
 
-def test_a_listing_reports_no_key_as_missing_without_its_replicas() -> None:
+def test_a_listing_does_not_omit_keys_whose_replicas_are_down() -> None:
     cluster, _, fallbacks = with_replicas_down(2)
     listed, cursor = [], ""
     while True:
@@ -160,7 +160,7 @@ def test_a_value_written_during_the_outage_is_found_and_can_be_deleted() -> None
 
 
 @pytest.mark.slow
-def test_a_range_includes_writes_that_returned_replicas_have_missed() -> None:
+def test_a_range_includes_writes_that_recently_returned_replicas_have_missed() -> None:
     """Unlike a get, a range cannot ask fallbacks, so it fails until two replicas are ready."""
     cluster, keys = _restarted_together(b"{k%d}")
     answers = [cluster.call(partial(cluster.nodes[2].keys, KeysRequest(b"b", key))) for key in keys]
@@ -174,7 +174,7 @@ def test_a_range_includes_writes_that_returned_replicas_have_missed() -> None:
 
 @pytest.mark.slow
 @always_writable
-def test_a_replica_that_is_being_filled_does_not_count_for_a_delete(conflicts: str) -> None:
+def test_a_bootstrapping_replica_does_not_count_towards_the_quorum_of_a_delete(conflicts: str) -> None:
     cluster = SmallCluster(anti_entropy=True)
     configure(cluster, conflicts=conflicts)
     cluster.world.run(1000)
@@ -216,7 +216,7 @@ def test_a_strict_bucket_fails_if_no_reachable_replica_can_confirm_the_result(de
 
 
 @pytest.mark.extended
-def test_the_only_replica_of_a_key_reports_no_missed_write_as_absent() -> None:
+def test_the_only_replica_of_a_key_does_not_report_a_missed_write_as_absent() -> None:
     """There is no other replica to read from, so the value is briefly unavailable, and not absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     configure(cluster, n="1")
@@ -271,7 +271,7 @@ def test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down(strict: 
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_disk_that_is_filled_from_too_few_replicas_is_caught() -> None:
+def test_a_bootstrap_from_too_few_replicas_is_caught() -> None:
     with caught("a-new-disk-is-filled-from-whoever-is-there"):
         test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
 
@@ -284,7 +284,7 @@ def test_an_empty_store_that_answers_reads_before_it_is_filled_is_caught() -> No
 
 
 @pytest.mark.extended
-def test_new_keys_can_be_read_while_a_disk_waits_to_be_filled() -> None:
+def test_new_keys_can_be_read_while_an_empty_disk_waits_for_its_bootstrap() -> None:
     cluster = refilled_while_one_reboots("false")
     assert isinstance(cluster.put(1, b"new", b"v"), PutResult)
     for number in (1, 2):
@@ -292,7 +292,7 @@ def test_new_keys_can_be_read_while_a_disk_waits_to_be_filled() -> None:
 
 
 @pytest.mark.extended
-def test_removing_a_lost_member_lets_a_new_disk_be_filled() -> None:
+def test_removing_a_lost_member_lets_an_empty_disk_finish_its_bootstrap() -> None:
     cluster = MembershipCluster(5, anti_entropy=True)
     cluster.stock()
     cluster.kill(2)
@@ -307,7 +307,7 @@ def test_removing_a_lost_member_lets_a_new_disk_be_filled() -> None:
 
 
 @pytest.mark.extended
-def test_force_lets_a_new_disk_be_filled_if_no_majority_remembers_its_votes() -> None:
+def test_force_lets_an_empty_disk_bootstrap_if_no_majority_remembers_its_votes() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     cluster.stock()
     cluster.kill(2)
@@ -350,13 +350,13 @@ def test_a_read_from_another_region_needs_r_replicas(reaches_two: bool) -> None:
 # --- A restarted node waits for its peers before it accepts clients.
 
 
-def test_only_peers_that_fallbacks_could_replace_are_awaited() -> None:
+def test_a_restarted_node_waits_only_for_peers_that_fallbacks_could_replace() -> None:
     assert awaited_peers(SmallCluster(3).nodes[2]) == []
     assert awaited_peers(SmallCluster(5).nodes[2]) == [1, 3, 4, 5]
     assert awaited_peers(SmallCluster(8, regions=("eu", "us")).nodes[2]) == [4, 6, 8]
 
 
-def test_peers_are_awaited_if_a_bucket_needs_a_majority() -> None:
+def test_a_restarted_node_waits_for_its_peers_if_a_bucket_needs_a_majority() -> None:
     assert awaited_peers(TransactionCluster().nodes[2]) == [1, 3]
 
 

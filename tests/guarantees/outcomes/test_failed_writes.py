@@ -79,7 +79,7 @@ def test_a_disk_that_fails_under_the_coordinator_makes_the_outcome_unknown(is_fa
 
 
 @pytest.mark.parametrize("operation", [0, 5])
-def test_a_forwarded_put_whose_target_dies_is_unknown_unless_a_retry_is_safe(operation: int) -> None:
+def test_a_forwarded_put_whose_target_dies_has_an_unknown_outcome_unless_a_retry_is_safe(operation: int) -> None:
     cluster = SmallCluster(size=5)
     where = cluster.call(lambda reply: cluster.nodes[1].where(b"b", b"k", reply)).document
     replicas = [int(name[1:]) for name in where["preference_list"]]
@@ -162,7 +162,7 @@ def test_a_put_has_an_unknown_outcome_if_only_new_replicas_could_confirm_it(rais
 @pytest.mark.extended
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("quarter_ms", range(0, 40, 2))
-def test_a_restarted_put_remembers_which_replicas_are_being_filled(delete: bool, quarter_ms: int) -> None:
+def test_a_restarted_put_remembers_which_replicas_are_bootstrapping(delete: bool, quarter_ms: int) -> None:
     """The ring may change at any moment of the put."""
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.delay_ms[second] = 400
@@ -224,7 +224,7 @@ def pipelined(session: Session, *commands: tuple[str, ...]) -> list[str]:
     return [reply.decode() if isinstance(reply, bytes) else str(reply) for reply in session.replies()]
 
 
-def test_nothing_of_a_refused_transaction_is_executed() -> None:
+def test_no_command_of_a_refused_transaction_is_executed() -> None:
     session = Session()
     session.call("SET", "k", "old")
     multi, *_, done = pipelined(session, ("MULTI", "now"), ("SET", "k", "new"), ("DEL", "k"), ("EXEC",))
@@ -272,7 +272,7 @@ HOUR_MS = 3_600_000
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("jump_ms", [HOUR_MS, -HOUR_MS])
-def test_a_jump_of_the_wall_clock_fires_no_timeout_early_and_none_late(jump_ms: int) -> None:
+def test_a_wall_clock_jump_does_not_change_when_timeouts_fire(jump_ms: int) -> None:
     cluster = SmallCluster()
     cluster.muted = {2, 3}
     replies: list[GetResult | PutResult | Failure] = []

@@ -74,7 +74,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
 
-def test_a_value_that_changes_after_the_prepare_is_returned_as_it_was_popped() -> None:
+def test_a_pop_returns_the_value_that_it_removed_even_if_that_changed_after_the_prepare() -> None:
     cluster = tagged_cluster()
     change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
@@ -92,7 +92,7 @@ def test_a_pop_that_the_first_region_has_not_stored_returns_its_element_in_the_e
 
 
 @pytest.mark.slow
-def test_a_region_that_does_not_store_the_bucket_can_pop() -> None:
+def test_a_client_can_pop_in_a_region_that_does_not_store_the_bucket() -> None:
     cluster = Regions("regions=eu,us")
     cluster.until_steady()
     for creation, take, wanted in TAKES:
@@ -252,7 +252,7 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
     assert gets_job(cluster, server, pop, closes=False)
 
 
-def test_a_half_closed_client_is_served_again_after_the_stall() -> None:
+def test_a_half_closed_client_is_served_again_after_the_node_stalls() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:k job")
     server = stalled_server(cluster)

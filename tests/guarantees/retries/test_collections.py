@@ -82,7 +82,9 @@ def test_an_immediate_retry_is_not_applied_twice(conflicts: str) -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
 @pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100", "PXAT {}"])
-def test_a_retry_succeeds_if_the_key_holds_its_value(conflicts: str, kind: str, options: str) -> None:
+def test_a_retried_collection_put_succeeds_if_the_key_already_holds_its_value(
+    conflicts: str, kind: str, options: str
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     options = options.format(cluster.ports[1].wall_ms() + 100_000)
     attempt(cluster, kind, 0, options)
@@ -149,7 +151,7 @@ def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts
         (2, 2, "HSET b:k more 1"),
     ],
 )
-def test_a_lost_put_does_not_count_as_done_just_because_the_key_has_its_members(
+def test_a_lost_collection_put_does_not_count_as_done_just_because_the_key_has_its_members(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
@@ -159,7 +161,7 @@ def test_a_lost_put_does_not_count_as_done_just_because_the_key_has_its_members(
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("left", [0, 1])
-def test_a_part_is_not_appended_to_a_different_collection(conflicts: str, kind: str, left: int) -> None:
+def test_a_part_of_a_large_put_is_not_appended_to_a_different_collection(conflicts: str, kind: str, left: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     if left:
         attempt(cluster, kind)
@@ -168,7 +170,7 @@ def test_a_part_is_not_appended_to_a_different_collection(conflicts: str, kind: 
     assert values_and_expiries(cluster) == before
 
 
-def test_a_part_continues_a_list_that_workers_are_popping() -> None:
+def test_a_part_of_a_large_put_extends_a_list_that_workers_are_popping() -> None:
     cluster = RedisCluster("conflicts=none")
     attempt(cluster, "list", document=collection_json("list", 0, 100))
     assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90
@@ -190,7 +192,7 @@ def is_unknown(result):
 @always_writable
 @small_and_paged
 @marked_or_not
-def test_a_retried_delete_keeps_later_members(conflicts, counters, retry):
+def test_a_retried_delete_keeps_members_that_were_added_later(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4, anti_entropy=True)
     first, _, third = cluster.preference_list(b"k")[0]
     assert isinstance(coordinated(cluster, third, DELETE), PutResult)
@@ -236,7 +238,7 @@ def test_a_retry_keeps_members_that_arrive_after_its_read(conflicts, counters):
 @always_writable
 @small_and_paged
 @marked_or_not
-def test_a_retry_is_not_acknowledged_beside_older_members(conflicts, counters, retry):
+def test_a_retried_put_is_not_acknowledged_while_older_members_remain(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
     count(cluster, first, range(counters), 5)

@@ -72,7 +72,7 @@ def test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(later: 
 
 
 @pytest.mark.sources
-def test_an_attempt_that_outlives_its_retry_is_caught() -> None:
+def test_a_first_attempt_that_survives_its_replaced_retry_is_caught() -> None:
     with caught("no-attempt-ends-with-another"):
         test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(b"two", 1)
 
@@ -141,7 +141,7 @@ def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: b
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_the_context_of_a_delete_lists_the_replaced_operations(later: bytes | None) -> None:
+def test_the_context_of_a_delete_lists_the_operation_ids_that_it_replaced(later: bytes | None) -> None:
     """Its next writer passes it to the node that holds the first attempt, and nothing of the delete."""
     cluster = retried_elsewhere()
     deleted = cluster.delete(1, b"k", None)
@@ -206,7 +206,7 @@ def test_a_first_attempt_stays_replaced_once_its_retry_was_replaced(
 
 
 @pytest.mark.extended
-def test_a_write_that_merges_retried_siblings_remembers_them_all() -> None:
+def test_a_write_that_merges_retried_siblings_remembers_all_their_operation_ids() -> None:
     cluster = after_a_failure(context=decode_context(""))
     assert len(cluster.values(cluster.second, b"{k}")) == CLIENTS
     assert not isinstance(cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {read_token(cluster)}"), Exception)
@@ -222,7 +222,7 @@ def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() ->
     assert values_after_healing(cluster) == {()}
 
 
-def test_a_node_that_cannot_find_the_retries_refuses_the_context() -> None:
+def test_a_node_that_cannot_look_up_the_retries_refuses_the_context() -> None:
     cluster = after_a_failure()
     refused = cluster.put(cluster.first, b"{k}", b"new", decode_context(read_token(cluster)), w=1)
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
@@ -284,7 +284,9 @@ def put_with_an_id(value: bytes) -> Command:
     [(delete_command(b"b", "k", operation_id(), None, None, False), []), (put_with_an_id(b"new"), [b"new"])],
 )
 @always_writable
-def test_an_abandoned_attempt_is_not_started(conflicts: str, later: Command, left: list[bytes]) -> None:
+def test_a_node_does_not_start_an_attempt_that_its_client_has_abandoned(
+    conflicts: str, later: Command, left: list[bytes]
+) -> None:
     cluster = SmallCluster()
     configure(cluster, conflicts=conflicts)
     clock = cluster.ports[3]
@@ -390,7 +392,7 @@ def heal(cluster: ConversionCluster) -> None:
 
 @to_single_values
 @ORDERS
-def test_a_late_attempt_does_not_beat_the_value_that_reads_return(conflicts: str, nodes: tuple[int, ...]) -> None:
+def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: str, nodes: tuple[int, ...]) -> None:
     cluster = apart()
     put_alone(cluster, nodes[0], b"retried", operation=7)
     put_alone(cluster, nodes[1], b"latest")
@@ -403,7 +405,7 @@ def test_a_late_attempt_does_not_beat_the_value_that_reads_return(conflicts: str
 
 @to_single_values
 @ORDERS
-def test_a_late_attempt_does_not_bring_back_a_removed_lifetime(conflicts: str, nodes: tuple[int, ...]) -> None:
+def test_a_late_attempt_does_not_bring_back_a_removed_ttl(conflicts: str, nodes: tuple[int, ...]) -> None:
     cluster = converted_cluster()
     cluster.isolate(nodes[0])
     put_alone(cluster, nodes[1], b"v", operation=7, ttl_ms=20_000)

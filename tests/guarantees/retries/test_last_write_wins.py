@@ -54,7 +54,7 @@ def after_a_lost_retry() -> RedisCluster:
         ("DEL b:{k}; SADD b:{k} a; DEL b:{k}", ()),
     ],
 )
-def test_a_later_write_replaces_the_first_attempt_too(lines: str, left: tuple[bytes, ...]) -> None:
+def test_a_later_write_also_replaces_the_first_attempt_of_a_retried_write(lines: str, left: tuple[bytes, ...]) -> None:
     cluster = after_a_lost_retry()
     assert cluster.values(cluster.second, KEY) == [b"7"]
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
@@ -80,7 +80,7 @@ def test_a_write_that_lost_by_last_write_wins_stays_hidden(lines: str, reply: ob
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_the_losing_write_stays_hidden_in_another_kind_of_bucket(conflicts: str) -> None:
+def test_a_write_that_lost_by_last_write_wins_stays_hidden_after_a_bucket_conversion(conflicts: str) -> None:
     cluster = after_a_lost_race()
     cluster.call(cluster.second, f"KV.BUCKET b conflicts={conflicts}")
     cluster.until_steady()
@@ -88,7 +88,7 @@ def test_the_losing_write_stays_hidden_in_another_kind_of_bucket(conflicts: str)
     assert values_after_healing(cluster) == {(b"old",)}
 
 
-def test_the_losing_write_is_collected_like_a_tombstone() -> None:
+def test_a_write_that_lost_by_last_write_wins_is_collected_like_a_tombstone() -> None:
     cluster = after_a_lost_retry()
     record, now_ms = record_at(cluster, cluster.second, KEY), cluster.ports[cluster.second].wall_ms()
     assert after_collection(record, now_ms - 60_000) is record
@@ -113,7 +113,7 @@ def after_a_lost_race() -> RedisCluster:
     return cluster
 
 
-def test_the_retry_of_a_put_that_lost_to_an_older_value_replaces_it() -> None:
+def test_the_retry_of_a_put_replaces_the_older_value_that_its_first_attempt_lost_to() -> None:
     cluster = after_a_lost_race()
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)
@@ -164,7 +164,7 @@ def test_the_losing_write_is_removed_when_a_set_or_hash_replaces_the_winner(winn
     assert cluster.call(first, on_numbered_key(0, f"{end}; EXISTS @")) == 0
 
 
-def test_a_retry_of_the_winner_is_not_written_again() -> None:
+def test_a_retry_of_the_winning_write_is_not_stored_again() -> None:
     cluster, first, _ = race()
     assert cluster.call(first, on_numbered_key(0, "EXPIRE @ 500")) == 1
     assert cluster.put(first, RACED_KEY, b"7", operation=26, repeated=True, age_ms=8_200).siblings == 1

@@ -126,7 +126,9 @@ def test_a_node_that_does_not_store_replaced_operations_is_caught() -> None:
     ],
 )
 @pytest.mark.usefixtures("no_background")
-def test_no_command_sees_the_retry_before_the_background_check_has_run(conflicts: str, line: str, reply: bytes) -> None:
+def test_no_command_sees_a_late_retry_before_the_background_check_has_run(
+    conflicts: str, line: str, reply: bytes
+) -> None:
     cluster = replaced(conflicts, "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
@@ -166,7 +168,7 @@ def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> No
 
 
 @pytest.mark.extended
-def test_one_write_can_replace_more_siblings_than_it_can_list() -> None:
+def test_one_write_can_replace_more_siblings_than_its_list_of_operation_ids_holds() -> None:
     cluster = PartitionedCluster()
     for operation in range(1, WRITES):
         cluster.put_on_both_sides(operation, context=EMPTY_CONTEXT)
@@ -189,7 +191,7 @@ def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, valu
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
-def test_one_surviving_disk_is_enough_to_recognise_the_retry(side: str, lost: int) -> None:
+def test_one_surviving_disk_is_enough_to_recognise_a_late_retry(side: str, lost: int) -> None:
     cluster = replaced("siblings", side)
     for node in cluster.near:
         cluster.kill(node)
@@ -217,7 +219,7 @@ def test_replicas_repeat_the_retry_check_until_the_fallbacks_are_back() -> None:
     ("before", "after"), [("siblings", "lww"), ("siblings", "none"), ("lww", "none"), ("lww", "siblings")]
 )
 @pytest.mark.usefixtures("no_background")
-def test_a_change_of_conflicts_keeps_the_later_value(before: str, after: str) -> None:
+def test_a_bucket_conversion_keeps_the_value_that_replaced_a_late_retry(before: str, after: str) -> None:
     cluster = replaced(before, "fallbacks")
     cluster.heal_until_they_meet()
     assert not isinstance(cluster.call(cluster.far[0], f"KV.BUCKET b conflicts={after}"), Exception)
@@ -226,7 +228,7 @@ def test_a_change_of_conflicts_keeps_the_later_value(before: str, after: str) ->
 
 
 @always_writable
-def test_a_fallback_does_not_apply_the_retry_over_the_later_writes(conflicts: str) -> None:
+def test_a_fallback_does_not_apply_a_late_retry_over_later_writes(conflicts: str) -> None:
     cluster = PartitionedCluster(conflicts, "fallbacks")
     cluster.put(cluster.near[0], KEY, b"old", operation=PUT)
     update(cluster, cluster.near[0])
@@ -272,7 +274,7 @@ def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None
     assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
-def test_a_full_list_of_ids_still_has_room_for_a_second_round() -> None:
+def test_a_full_list_of_operation_ids_still_has_room_for_a_second_round() -> None:
     cluster = SlowLinks("siblings")
     for operation in range(1, WRITES):
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
@@ -296,7 +298,7 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.values(setter, KEY, r=3) == [b"new"]
 
 
-def test_a_write_that_loses_by_time_keeps_its_operation_ids() -> None:
+def test_a_write_that_loses_by_timestamp_keeps_its_operation_ids() -> None:
     cluster = PartitionedCluster("lww")
     near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
     cluster.part(alone)

@@ -80,7 +80,7 @@ def test_explicit_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: st
         assert cluster.do(f"{write}; PEXPIRETIME @", f"c:{key}") == cluster.do(f"PEXPIRETIME b:{key}"), write
 
 
-def test_each_sibling_keeps_its_own_ttl(tmp_path, monkeypatch) -> None:
+def test_each_imported_sibling_keeps_its_own_ttl(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     seen, expiry_ms = cluster.do("KV.GET b:k")[0].decode(), cluster.now_ms() + 50_500
     for node, option in zip(cluster.preference_list(b"k")[0], ("", "TTL 0", f"PXAT {expiry_ms}"), strict=True):
@@ -114,14 +114,14 @@ def test_a_collection_that_expires_during_its_import_is_whole_or_absent(
     assert cluster.do("SCARD c:k") == members
 
 
-def test_no_part_of_an_expired_collection_is_added_to_the_key(tmp_path, monkeypatch) -> None:
+def test_no_part_of_an_expired_collection_is_imported(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     cluster.do("SADD c:k held")
     cluster.load(in_parts(cluster.now_ms() - 1, 40))
     assert cluster.do("SMEMBERS c:k") == [b"held"]
 
 
-def test_all_parts_are_exported_with_the_lifetime_of_the_first() -> None:
+def test_all_parts_of_a_collection_are_exported_with_the_ttl_of_the_first() -> None:
     async def read(cursor: bytes) -> list[Any]:
         return [b'["b"]', b"t", 0, 1, b"", 0] if cursor else [b'["a"]', b"t", 5_000, 1, b"b", 1]
 
@@ -194,7 +194,7 @@ def import_siblings(folder: Path, calls: Calls) -> Progress:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("last", range(5))
-def test_an_import_keeps_the_order_of_siblings(
+def test_an_import_keeps_the_order_of_siblings_within_a_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str, last: int
 ) -> None:
     """`last`: the reply after which it is killed, and run again through a node that has received none of its puts."""
@@ -249,7 +249,7 @@ class LaterIsFaster:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("refused", [(), (57, 58)])
-def test_the_last_of_several_rows_with_one_key_wins(tmp_path: Path, refused: tuple[int, ...]) -> None:
+def test_the_last_of_several_import_rows_with_the_same_key_wins(tmp_path: Path, refused: tuple[int, ...]) -> None:
     body = b"".join(json.dumps({"id": "ann" if n % 3 else f"k{n % 2}", "n": n}).encode() + b"\n" for n in range(60))
     sink = LaterIsFaster(refused)
     wanted = Progress("b", "id", fingerprint(io.BytesIO(body)), 0, 0)
@@ -310,7 +310,7 @@ def test_client_writes_made_after_an_import_was_interrupted_survive_its_resumpti
 
 @pytest.mark.slow
 @every_kind
-def test_a_row_whose_id_is_forgotten_is_reported_and_not_stored_again(
+def test_an_import_row_whose_operation_id_is_forgotten_is_reported_and_not_stored_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
 ) -> None:
     cluster = SmallCluster(defaults=BucketProperties(conflicts=cast(Any, conflicts), strict=conflicts == "none"))

@@ -98,7 +98,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
 
-def test_a_first_part_is_not_batched_with_a_new_collection() -> None:
+def test_the_first_part_of_an_import_is_not_batched_with_a_new_collection() -> None:
     cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
@@ -120,7 +120,7 @@ def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
 
 
 @every_kind
-def test_clients_may_remove_the_members_of_the_first_part(conflicts: str) -> None:
+def test_clients_may_remove_members_of_a_collection_that_is_still_being_imported(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     part = begin(cluster, "b:k")[1]
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
@@ -149,7 +149,7 @@ def test_an_imported_part_in_a_transaction_is_checked_only_at_the_leader(
 
 @every_kind
 @pytest.mark.parametrize(("then", "rejected"), [("PING", 0), ("DEL c:k; SADD c:k new", 2)])
-def test_an_import_reports_a_recreated_key(tmp_path, monkeypatch, conflicts, then, rejected) -> None:
+def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypatch, conflicts, then, rejected) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
 
     class Interfering(Calls):
@@ -164,7 +164,9 @@ def test_an_import_reports_a_recreated_key(tmp_path, monkeypatch, conflicts, the
 
 @pytest.mark.slow
 @every_kind
-def test_a_resumed_import_does_not_continue_a_larger_new_collection(tmp_path, monkeypatch, conflicts: str) -> None:
+def test_a_resumed_import_does_not_extend_a_collection_that_a_client_has_recreated(
+    tmp_path, monkeypatch, conflicts: str
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     body = in_parts(0, 34)
     cluster.interrupt(body, 32, 0)

@@ -34,7 +34,9 @@ def parts(first_ms: int, by_bucket: bool = True, later_ms: int | None = None) ->
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize(("then", "newest"), [("PING", b"3"), ("INCR b:k", b"4")], ids=["strings", "counter"])
-def test_siblings_that_expire_during_an_interruption_all_arrive(tmp_path, monkeypatch, puts, then, newest) -> None:
+def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile(
+    tmp_path, monkeypatch, puts, then, newest
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     cluster.do("KV.BUCKET b ttl=3; wait 1000; PING")
     cluster.write_siblings("1", "2", "3")
@@ -49,7 +51,9 @@ def test_siblings_that_expire_during_an_interruption_all_arrive(tmp_path, monkey
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize("left_ms", [1_000, 100_000, 0], ids=["expired", "alive", "--bucket-ttl"])
-def test_siblings_are_skipped_once_the_new_ttl_has_expired_earlier_ones(tmp_path, monkeypatch, puts, left_ms) -> None:
+def test_an_import_skips_siblings_once_the_new_ttl_has_expired_earlier_ones(
+    tmp_path, monkeypatch, puts, left_ms
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl=2)
     body = siblings(*[(left_ms and cluster.now_ms() + left_ms, True)] * 3)
     cluster.interrupt(body, puts, 3_000, bucket_ttl=not left_ms)
@@ -59,7 +63,7 @@ def test_siblings_are_skipped_once_the_new_ttl_has_expired_earlier_ones(tmp_path
 
 @pytest.mark.extended
 @pytest.mark.parametrize("puts", [1, 2])
-def test_siblings_keep_the_lifetime_that_a_command_gave_them_all(tmp_path, monkeypatch, puts: int) -> None:
+def test_imported_siblings_keep_a_ttl_that_a_command_gave_to_all_of_them(tmp_path, monkeypatch, puts: int) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     cluster.write_siblings("1", "2", "3")
     expiry_ms = cluster.do("EXPIRE b:k 50; PEXPIRETIME b:k")
@@ -134,7 +138,7 @@ def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, 
 @pytest.mark.parametrize("puts", [2, 3])
 @pytest.mark.parametrize("ending", ["DEL c:k", "wait 3000; PING"])
 @pytest.mark.parametrize(("then", "members"), [("PING", []), ("SADD c:k new", [b"new"])])
-def test_later_parts_do_not_bring_back_a_collection_that_has_gone(
+def test_later_import_parts_do_not_revive_a_deleted_collection(
     tmp_path, monkeypatch, conflicts, puts, ending, then, members
 ) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts, target_ttl=2)
@@ -144,7 +148,7 @@ def test_later_parts_do_not_bring_back_a_collection_that_has_gone(
     assert cluster.do("SMEMBERS c:k") == members
 
 
-def test_no_part_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
+def test_no_part_of_a_collection_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     body = parts(0).replace(b'[\\"3\\"]', b"{")
     cluster.interrupt(body, 2, 0)
@@ -158,7 +162,7 @@ def test_no_part_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None
 @pytest.mark.parametrize("change", ["EXPIRE c:k 5000", "PERSIST c:k"])
 @pytest.mark.parametrize("pause_ms", [0, 4_000], ids=["alive", "past the exported expiry"])
 @pytest.mark.parametrize(("puts", "batch"), [(3, 1), (3, 4)], ids=["later batch", "first batch"])
-def test_a_resumed_import_keeps_a_changed_lifetime(
+def test_a_resumed_import_keeps_a_ttl_that_a_client_has_changed(
     tmp_path, monkeypatch, conflicts, change, pause_ms, puts, batch
 ) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
@@ -188,7 +192,7 @@ def test_a_resumed_import_ends_although_a_counter_was_incremented(tmp_path, monk
     assert cluster.do("MGET c:k c:last") == [b"6", b"5"]
 
 
-def test_no_batch_continues_a_collection_whose_first_part_was_rejected(tmp_path, monkeypatch) -> None:
+def test_no_import_batch_continues_a_collection_whose_first_part_was_rejected(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     assert cluster.run(parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
     assert cluster.do("EXISTS c:k") == 0
@@ -209,7 +213,7 @@ def test_an_import_file_may_begin_in_the_middle_of_a_collection(tmp_path, monkey
 
 
 @pytest.mark.parametrize(("first_ms", "later_ms", "members"), [(-1, 50_000, 0), (50_000, -1, MEMBERS)])
-def test_parts_of_an_earlier_release_get_the_lifetime_of_the_first(
+def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
     tmp_path, monkeypatch, first_ms: int, later_ms: int, members: int
 ) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
@@ -219,7 +223,9 @@ def test_parts_of_an_earlier_release_get_the_lifetime_of_the_first(
 
 @to_single_values
 @pytest.mark.parametrize("puts", [1, 2])
-def test_a_bucket_without_siblings_gets_the_newest_sibling(tmp_path, monkeypatch, conflicts: str, puts: int) -> None:
+def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(
+    tmp_path, monkeypatch, conflicts: str, puts: int
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     body = siblings(*[(cluster.now_ms() + 1_000, True)] * 3)
     cluster.interrupt(body, puts, 2_000)

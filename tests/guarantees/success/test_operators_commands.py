@@ -37,7 +37,7 @@ def transfers(cluster: MembershipCluster, number: int) -> dict[str, Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["leave", "replace"])
-def test_the_dead_member_is_named_at_once_and_the_advice_works(kind: str) -> None:
+def test_a_blocked_plan_names_the_dead_member_immediately_and_its_advice_works(kind: str) -> None:
     cluster = with_single_copies()
     cluster.wait_to_join(6)
     change = MembershipChange(kind, "n2", by="n6" if kind == "replace" else "")
@@ -103,7 +103,7 @@ def test_a_blocked_plan_gives_advice_before_it_starts() -> None:
     assert cluster.plan(1, replace)["blocked"] == []
 
 
-def test_a_new_node_that_never_connects_is_named() -> None:
+def test_a_blocked_join_names_the_new_node_that_never_connects() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -118,7 +118,7 @@ def test_a_new_node_that_never_connects_is_named() -> None:
 
 
 @pytest.mark.extended
-def test_a_lost_majority_is_reported() -> None:
+def test_a_plan_reports_a_lost_majority() -> None:
     cluster = with_single_copies()
     cluster.begin(1, MembershipChange("leave", "n5"))
     for number in (3, 4):
@@ -131,7 +131,7 @@ def test_a_lost_majority_is_reported() -> None:
 
 
 @pytest.mark.extended
-def test_a_temporary_wait_is_reported_as_temporary() -> None:
+def test_a_plan_reports_a_temporary_wait_as_temporary() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.kill(2)

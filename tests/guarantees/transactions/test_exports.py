@@ -165,7 +165,7 @@ def test_the_primary_key_decides_the_intents_of_a_dead_coordinator(action: int, 
 
 
 @pytest.mark.extended
-def test_a_committed_intent_is_applied_to_a_paged_collection() -> None:
+def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
     cluster = pair()
     cluster.client(1).call("SADD", "b:paged", *range(3_000))
     cluster.interrupt(1, APPLY, [("SET", "b:a", 1), ("SREM", "b:paged", 7)])
@@ -175,7 +175,7 @@ def test_a_committed_intent_is_applied_to_a_paged_collection() -> None:
     assert len(json.loads(found[b"paged"])) == 2_999
 
 
-def test_a_commit_that_outlasts_the_pause_cannot_complete_between_the_snapshots() -> None:
+def test_a_commit_that_outlasts_the_export_pause_cannot_complete_between_the_snapshots() -> None:
     cluster = pair()
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
@@ -204,7 +204,7 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
     assert values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
 
 
-def test_a_snapshot_is_refused_if_a_member_that_has_not_paused_reaches_another() -> None:
+def test_an_export_snapshot_is_refused_if_an_unpaused_member_can_reach_another() -> None:
     cluster = pair()
     cluster.cut(1, 3)
     cluster.delay_ms[1] = 20
@@ -217,7 +217,7 @@ def test_a_snapshot_is_refused_if_a_member_that_has_not_paused_reaches_another()
     assert values(cluster, 2) == {b"x": b"97", b"y": b"103"}
 
 
-def test_a_snapshot_needs_a_majority_and_its_own_bucket() -> None:
+def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket() -> None:
     cluster = pair()
     number = open_snapshot(cluster, 1)
     assert "no such snapshot" in str(cluster.client(1).call("KV.SNAPSHOT", "c", "READ", number))
@@ -248,7 +248,7 @@ def test_a_transaction_pause_ends_if_the_node_that_began_it_dies() -> None:
 
 
 @pytest.mark.extended
-def test_snapshots_are_bounded_and_last_only_while_they_are_read() -> None:
+def test_export_snapshots_are_limited_in_number_and_expire_when_unread() -> None:
     cluster = pair()
     read, *others = [open_snapshot(cluster, 1 + place % 2, "bc"[place % 2]) for place in range(SNAPSHOTS_MAX)]
     cluster.world.run(1_000)
@@ -287,7 +287,7 @@ def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
     assert len(json.loads(part[0])) == part[3] == 3_000
 
 
-def test_snapshots_do_not_renew_the_pause_of_a_dead_backup() -> None:
+def test_export_snapshots_do_not_renew_the_transaction_pause_of_a_dead_backup() -> None:
     cluster = pair()
     for node in cluster.nodes.values():
         cluster.call(node.backup_pause.drain)
@@ -298,7 +298,7 @@ def test_snapshots_do_not_renew_the_pause_of_a_dead_backup() -> None:
     assert all(node.backup_pause.lapsed and not node.backup_pause.holds for node in cluster.nodes.values())
 
 
-def test_the_end_of_a_backup_does_not_end_the_pause_of_a_snapshot() -> None:
+def test_the_end_of_a_backup_does_not_end_the_transaction_pause_of_an_export() -> None:
     cluster = pair()
     client, pause = cluster.client(1), cluster.nodes[2].backup_pause
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
@@ -329,7 +329,7 @@ def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None
     assert paused_ms < 1_000 and len(taken) > 3
 
 
-def test_the_readers_of_one_bucket_leave_snapshots_for_the_others() -> None:
+def test_exports_of_one_bucket_leave_snapshot_slots_for_other_buckets() -> None:
     cluster = pair()
     for place in range(SNAPSHOTS_PER_BUCKET_MAX):
         open_snapshot(cluster, 1 + place % 2)
@@ -437,7 +437,7 @@ def test_an_export_has_the_exact_total_on_stdout_and_in_a_file(monkeypatch: pyte
     assert (tmp_path / "b.jsonl").read_text() == result.stdout
 
 
-def test_an_export_that_accepts_partial_transactions_reads_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_that_accepts_partial_transactions_takes_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     commands, command = [], exporter.WholeExport._command
     monkeypatch.setattr(exporter.WholeExport, "_command", lambda *words: commands.append(words[1]) or command(*words))
     result = export(monkeypatch, {"conflicts": "none"}, "--accept-partial-transactions")

@@ -120,7 +120,7 @@ def tear(cluster: TransferCluster, debited: str, credited: str, missed_too: byte
 
 @pytest.mark.extended
 @pytest.mark.parametrize("order, pause_ms", [(EU, 0), (EU[::-1], 4_000)])
-def test_an_emptied_region_refuses_only_the_bucket_with_transactions(
+def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
     order: Sequence[int], pause_ms: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.ERROR):
@@ -246,7 +246,7 @@ def test_the_operator_can_accept_a_rollback_after_disks_were_lost() -> None:
 
 
 @pytest.mark.slow
-def test_other_buckets_stay_available_after_their_first_transaction() -> None:
+def test_other_buckets_stay_available_when_lost_disks_block_one_bucket() -> None:
     cluster, _ = held()
     replace_keys(cluster, b"c")
     assert isinstance(step(cluster, "rollback", b"c"), Admin)
@@ -261,7 +261,7 @@ def change(cluster: TransferCluster, bucket: bytes, node: int = 2, **changes: st
 
 
 @pytest.mark.slow
-def test_a_blocked_bucket_keeps_its_replicas_and_its_kind() -> None:
+def test_a_bucket_blocked_by_lost_disks_keeps_its_replicas_and_its_kind() -> None:
     cluster, credited = held()
     for node in (1, 2):
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
@@ -311,7 +311,7 @@ def test_one_lost_disk_does_not_block_a_plan() -> None:
 
 
 @pytest.mark.slow
-def test_keys_from_a_backup_without_transaction_markers_count_as_having_had_transactions() -> None:
+def test_restored_keys_without_transaction_markers_are_assumed_to_have_had_transactions() -> None:
     old, cluster = TransferCluster(5, ("",)), TransferCluster(5, ("",), anti_entropy=True)
     assert old.do(1, "SET", "b:x", 70) == old.do(1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
@@ -357,7 +357,7 @@ def test_the_operator_can_unblock_keys_by_accepting_partial_transactions() -> No
 
 
 @pytest.mark.extended
-def test_membership_changes_need_the_operator_to_choose_a_remedy() -> None:
+def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remedy() -> None:
     cluster, credited = torn_among_five()
     start_empty(cluster, (1, 3))
     until_filled(cluster)
@@ -441,7 +441,7 @@ def test_losing_two_of_five_replicas_loses_no_data() -> None:
 
 
 @pytest.mark.extended
-def test_founders_and_new_nodes_are_not_marked_as_emptied() -> None:
+def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> None:
     cluster = five()
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))

@@ -105,7 +105,7 @@ def test_force_names_a_bucket_that_loses_all_replicas_if_former_ones_may_have_so
 
 
 @pytest.mark.slow
-def test_transactions_within_a_bucket_that_loses_nothing_do_not_block_force() -> None:
+def test_transactions_within_an_intact_bucket_do_not_block_force() -> None:
     cluster = TransferCluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
@@ -136,7 +136,7 @@ def test_force_is_refused_if_a_region_loses_a_majority_but_not_a_minority() -> N
 
 
 @pytest.mark.extended
-def test_a_member_with_a_new_disk_counts_as_lost_until_it_is_filled() -> None:
+def test_a_member_with_a_new_disk_counts_as_lost_until_it_has_bootstrapped() -> None:
     cluster = TransferCluster(3, ("",), anti_entropy=True)
     cluster.transfer()
     cluster.kill(3)
@@ -149,7 +149,9 @@ def test_a_member_with_a_new_disk_counts_as_lost_until_it_is_filled() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy, left", [(ACCEPT, [70, 100]), (Remedy(("b",)), [None, None])])
-def test_leave_stopped_is_refused_like_force(remedy: Remedy, left: list[int | None]) -> None:
+def test_removing_a_stopped_member_is_refused_in_the_same_cases_as_force(
+    remedy: Remedy, left: list[int | None]
+) -> None:
     cluster, eu = TransferCluster(9, ("eu", "us", "ap")), (1, 4, 7)
     cluster.tear(eu)
     leave = MembershipChange("leave", region="eu", stopped=True)
@@ -216,7 +218,9 @@ def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_all_buckets_are_named_once_the_limit_of_markers_is_exceeded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_force_names_all_buckets_once_the_limit_of_transaction_markers_is_exceeded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
     cluster = TransferCluster()
     set_bucket(cluster, DEFAULTS, conflicts="none")
@@ -298,7 +302,7 @@ def buckets_on(cluster: TransferCluster, number: int) -> set[bytes]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("lost, more", [(EU, {}), ((1, 3), {"size": 3, "regions": ("",)})])
-def test_a_returning_member_keeps_the_buckets_with_transactions_and_hands_over_the_others(
+def test_a_returning_member_withholds_buckets_with_transactions_and_hands_over_the_others(
     lost: Sequence[int], more: dict
 ) -> None:
     cluster = after_force(lost=lost, **more)
@@ -357,7 +361,7 @@ def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [MembershipChange("leave", "n1"), MembershipChange("leave", region="eu")])
-def test_nodes_that_leave_cleanly_withhold_nothing(change: MembershipChange) -> None:
+def test_nodes_that_leave_cleanly_withhold_no_bucket(change: MembershipChange) -> None:
     cluster = TransferCluster(8)
     cluster.transfer()
     cluster.begin(2, change)

@@ -123,7 +123,7 @@ def test_reads_that_no_leader_orders_run_together_after_the_writes_before_them(p
     assert found == [b"1" if written == b"OK" else None] * 100 and cluster.world.now_ms - began_ms < 50
 
 
-def test_dropping_a_bucket_deletes_only_the_writes_sent_before(caplog):
+def test_dropping_a_bucket_deletes_only_the_pipelined_writes_that_were_sent_before(caplog):
     caplog.set_level("INFO", "quorate.audit")
     commands = [("SET", "d:old", 1), ("KV.DROP", "d"), ("SET", "d:new", 1)]
     cluster = redis_cluster()
@@ -199,7 +199,7 @@ def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
     assert client.pipeline(("INCR", "c:y"), ("GET", "b:x")) == [1, b"0"]
 
 
-def test_replies_that_exceed_one_batch_arrive_whole():
+def test_pipelined_replies_that_exceed_one_batch_arrive_complete():
     cluster = redis_cluster()
     client, jobs = cluster.client(2), [b"%d" % number * (BATCH_REPLIES_BYTES_MAX // 5) for number in range(8)]
     client.pipeline(*[("RPUSH", "b:jobs", job) for job in jobs])
@@ -217,7 +217,7 @@ def test_pipelined_pops_of_a_client_that_has_left_are_requeued_in_order():
     assert cluster.client(3).multi([("LRANGE", "b:jobs", 0, -1), ("LLEN", "b:work")]) == [[b"a", b"b", b"c", b"d"], 0]
 
 
-def test_a_blocked_client_gets_an_element_before_its_producer_pops():
+def test_a_blocked_client_gets_an_element_before_its_producer_can_pop_it():
     cluster = redis_cluster()
     worker = cluster.client(3)
     worker.send(["BLPOP", "b:jobs", 0])
@@ -279,7 +279,7 @@ def test_pipelined_commands_count_as_requests():
     assert (measures.puts["ok"] - before[0], measures.gets["ok"] - before[1]) == (6, 4)
 
 
-def test_batch_keys_appear_in_no_listing_or_feed():
+def test_internal_batch_keys_appear_in_no_listing_or_feed():
     cluster = redis_cluster()
     client = cluster.client(2)
     client.call("KV.FEED", "ON", "d")

@@ -142,7 +142,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "the mark is due", "the primary commits with another key"])
-def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
+def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(then: str) -> None:
     story = TransferScenario()
     for _ in range(3):
         story.ask(lambda: story.table.multi(story.transfer))
@@ -159,7 +159,7 @@ def test_the_last_transaction_of_a_series_stays_whole(then: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_late_commit_fails_although_the_write_that_aborted_it_was_not_synced() -> None:
+def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_failure() -> None:
     story = TransferScenario()
     send_commit = story.transfer_until(COMMIT)
     reader = min(story.replicas(story.other))
@@ -185,7 +185,7 @@ def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failur
 
 
 @pytest.mark.extended
-def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> None:
+def test_a_replica_that_missed_a_commit_syncs_the_write_that_delivers_it() -> None:
     story = TransferScenario()
     first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
     story.cluster.kill(last)
@@ -197,7 +197,7 @@ def test_a_replica_that_missed_the_commit_syncs_the_write_that_delivers_it() -> 
     assert (pending_in(story.synced(last, story.primary)) or Pending()).commit_records
 
 
-def test_writes_of_one_key_wait_for_no_sync() -> None:
+def test_single_key_writes_wait_for_no_disk_sync() -> None:
     story = TransferScenario()
     story.ask(lambda: story.table.multi(story.transfer))
     story.pass_ms(100)  # The commit record is still there.
@@ -210,7 +210,7 @@ def test_writes_of_one_key_wait_for_no_sync() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("sync_transactions", [True, False])
-def test_sync_transactions_false_turns_the_syncs_off(sync_transactions: bool) -> None:
+def test_the_sync_transactions_setting_can_turn_transaction_syncs_off(sync_transactions: bool) -> None:
     story = TransferScenario(sync_transactions)
     story.stall_syncs()
     assert story.succeeds(story.table.multi(story.transfer)) != sync_transactions

@@ -40,7 +40,7 @@ from tests.unit.small_cluster import SmallCluster, messages_of
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("laptop", [1, 2])
-def test_a_writer_that_reuses_its_puts_context_keeps_values_that_it_has_not_seen(laptop: int) -> None:
+def test_a_writer_that_reuses_the_context_of_its_put_keeps_values_that_it_has_not_seen(laptop: int) -> None:
     cluster = SmallCluster()
     seen = cluster.put(1, b"cart", b"empty")
     assert isinstance(seen, PutResult)
@@ -103,7 +103,7 @@ def _race(source: str) -> tuple[MembershipCluster, Context]:
 @pytest.mark.every_case
 @pytest.mark.parametrize("source", ["get", "put", "range"])
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_write_leaves_a_value_that_was_replaced_when_its_writer_read(source: str, node: int) -> None:
+def test_a_write_keeps_a_value_that_was_already_replaced_when_its_writer_read(source: str, node: int) -> None:
     cluster, context = _race(source)
     assert isinstance(cluster.delete(node, b"k", context), PutResult)
     assert cluster.values(3, b"k", r=3) == [b"slow"]
@@ -114,7 +114,7 @@ def test_a_write_leaves_a_value_that_was_replaced_when_its_writer_read(source: s
         context = written.context
 
 
-def test_the_context_of_a_retry_leaves_an_unseen_second_round() -> None:
+def test_the_context_of_a_retry_does_not_cover_a_second_round_that_it_has_not_seen() -> None:
     cluster, context = _race("get")
     cluster.put(1, b"k", b"new", context, operation=7)
     again = cluster.put(1, b"k", b"new", context, operation=7, repeated=True)
@@ -136,7 +136,7 @@ def test_the_largest_context_with_siblings_fits_into_a_token() -> None:
     assert decode_context(encode_context(context)) == replace(context, shown=())
 
 
-def test_context_tokens_of_a_register_keep_their_format() -> None:
+def test_context_tokens_of_conflicts_none_keys_keep_their_format() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
@@ -161,7 +161,7 @@ def contexts_of(cluster: SmallCluster, bucket: bytes, key: bytes) -> list[Contex
 
 
 @pytest.mark.parametrize(("bucket", "key"), [(b"b", b"other"), (b"another", b"k")])
-def test_a_context_of_another_key_or_bucket_is_refused_wherever_it_came_from(bucket: bytes, key: bytes) -> None:
+def test_a_context_of_another_key_or_bucket_is_refused_in_every_interface(bucket: bytes, key: bytes) -> None:
     cluster = SmallCluster(size=5)
     cluster.put(1, b"k", b"mine")
     for coordinator in cluster.nodes:
@@ -206,7 +206,7 @@ def test_a_single_writer_through_a_forwarding_node_makes_exactly_one_sibling() -
     assert sum(map(end_of_block, read.context.clock.values())) == 20 * BLOCK, "twenty puts are twenty events"
 
 
-def test_a_forward_to_a_non_replica_is_refused_and_not_forwarded_again() -> None:
+def test_a_write_forwarded_to_a_non_replica_is_refused_and_not_forwarded_again() -> None:
     cluster = SmallCluster(size=5)
     outsider, replicas = _outsider_and_replicas(cluster, b"k")
     cluster.sent.clear()
@@ -331,7 +331,7 @@ def written_by(actors: int) -> Record:
     return record
 
 
-def test_two_hundred_incarnations_converge_to_one_value() -> None:
+def test_writes_from_two_hundred_node_incarnations_converge_to_one_value() -> None:
     replicas = PureReplicas(3)
     for incarnation in range(200):
         store = replicas.stores[incarnation % 3]
@@ -353,7 +353,7 @@ def test_a_context_of_two_hundred_actors_fits_in_its_token() -> None:
     assert decode_context(encode_context(context)) == context
 
 
-def test_a_token_is_bounded_whatever_the_clock() -> None:
+def test_a_context_token_is_bounded_in_size_whatever_the_version_vector() -> None:
     record = written_by(5_000)
     token = encode_context(context_of(record))
     assert len(token) <= CONTEXT_TOKEN_BYTES_MAX
@@ -364,7 +364,7 @@ def test_a_token_is_bounded_whatever_the_clock() -> None:
     assert sorted(context.clock) == sorted(newest)
 
 
-def test_a_value_that_a_shortened_context_omits_is_kept_as_a_sibling() -> None:
+def test_a_value_that_a_truncated_context_omits_is_kept_as_a_sibling() -> None:
     oldest = update(None, EMPTY_CONTEXT, make_actor(7, 1), 1, b"oldest", "", VALUE, 0, 0)
     record = sync(written_by(1_000), oldest)
     context = decode_context(encode_context(context_of(record)))

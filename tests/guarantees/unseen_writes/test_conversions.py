@@ -85,7 +85,7 @@ def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], b
 
 @pytest.mark.extended
 @always_writable
-def test_a_registers_context_is_refused_once_the_key_has_changed(conflicts: str) -> None:
+def test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_changed(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     rewrite_all_kinds(cluster)
@@ -99,14 +99,14 @@ def test_a_registers_context_is_refused_once_the_key_has_changed(conflicts: str)
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_context_that_outlives_its_register_is_caught() -> None:
+def test_a_context_that_stays_valid_after_a_conversion_is_caught() -> None:
     with caught("a-context-outlives-its-register"):
-        test_a_registers_context_is_refused_once_the_key_has_changed("lww")
+        test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_changed("lww")
 
 
 @pytest.mark.extended
 @always_writable
-def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -> None:
+def test_a_context_from_a_conflicts_none_bucket_still_applies_to_an_unchanged_key(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, conflicts)
@@ -116,7 +116,7 @@ def test_a_registers_context_still_applies_to_an_unchanged_key(conflicts: str) -
 
 
 @always_writable
-def test_a_fallback_refuses_a_registers_context(conflicts: str) -> None:
+def test_a_fallback_refuses_a_context_from_a_conflicts_none_bucket(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none w=2")
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "DEL @; INCRBY @ 3")
@@ -127,7 +127,7 @@ def test_a_fallback_refuses_a_registers_context(conflicts: str) -> None:
 
 @pytest.mark.extended
 @always_writable
-def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str) -> None:
+def test_a_context_from_before_a_conversion_to_conflicts_none_is_refused(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, "none")
@@ -142,7 +142,9 @@ def test_a_context_from_before_the_key_was_a_register_is_refused(conflicts: str)
 @always_writable
 @pytest.mark.parametrize("kind", ["counter", "sketch", "rounded score"])
 @pytest.mark.parametrize("fault", ["", "kill", "wipe"])
-def test_a_fallback_refuses_a_context_from_before_the_key_was_a_register(conflicts: str, kind: str, fault: str) -> None:
+def test_a_fallback_refuses_a_context_from_before_a_conversion_to_conflicts_none(
+    conflicts: str, kind: str, fault: str
+) -> None:
     (before, after, read), cluster = REWRITES[kind], tagged_cluster(f"conflicts={conflicts}")
     context = context_before_register(cluster, conflicts, before, after)
     value = agreed_reply(cluster, read)
@@ -156,7 +158,7 @@ def test_a_fallback_refuses_a_context_from_before_the_key_was_a_register(conflic
 
 @pytest.mark.extended
 @always_writable
-def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_register(conflicts: str) -> None:
+def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_before_register(cluster, conflicts, "INCRBY @ 5", "INCRBY @ 3")
     cluster.wipe(cluster.second)
@@ -168,7 +170,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_register(conf
     assert agreed_reply(cluster, "GET @") == b"8"
 
 
-def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
+def test_a_new_conflicts_none_bucket_does_not_affect_a_fallbacks_other_contexts() -> None:
     cluster = tagged_cluster()
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
@@ -178,7 +180,7 @@ def test_a_new_bucket_of_registers_changes_nothing_for_a_fallback() -> None:
 
 @pytest.mark.extended
 @always_writable
-def test_a_fallback_accepts_a_context_from_well_after_the_change(conflicts: str) -> None:
+def test_a_fallback_accepts_a_context_from_well_after_a_conversion(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     call(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
@@ -298,12 +300,12 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
 
 
 @pytest.mark.sources
-def test_a_hint_that_merges_by_the_old_setting_is_caught() -> None:
+def test_a_hint_that_is_merged_by_the_old_conflicts_setting_is_caught() -> None:
     with caught("hints-go-by-what-the-bucket-was"):
         test_a_hint_from_before_the_conversion_drops_no_sibling(False)
 
 
-def test_a_value_that_lost_to_the_last_write_does_not_return() -> None:
+def test_a_value_that_lost_by_last_write_wins_does_not_return_after_a_conversion() -> None:
     """The bucket kept siblings, then only the last write, and then siblings again."""
     cluster = strict_cluster(3)
     put_sibling(cluster, 1, b"first")

@@ -60,7 +60,7 @@ def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set
     ],
     ids=["hashes", "strings", "two types", "sketches", "long"],
 )
-def test_only_one_of_two_concurrent_copies_succeeds(
+def test_only_one_of_two_concurrent_copy_commands_to_the_same_key_succeeds(
     conflicts: str, creation: str, read: str, first: object, second: object
 ) -> None:
     assert outcomes(tagged_cluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
@@ -89,7 +89,7 @@ def test_a_copy_command_loses_to_a_concurrent_put_at_another_replica(conflicts: 
 
 @pytest.mark.extended
 @always_writable
-def test_a_large_copy_loses_to_a_put_at_another_replica(conflicts: str) -> None:
+def test_a_large_copy_command_loses_to_a_put_at_another_replica(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     for number in range(56, 72):
@@ -102,7 +102,7 @@ def test_a_large_copy_loses_to_a_put_at_another_replica(conflicts: str) -> None:
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(300)], ids=["string", "hash", "long"])
-def test_a_copy_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, creation: str) -> None:
+def test_a_copy_command_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms = -3_000
     found = outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
@@ -111,7 +111,7 @@ def test_a_copy_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, cr
 
 @pytest.mark.slow
 @always_writable
-def test_a_large_copy_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
+def test_a_large_copy_command_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     cluster.ports[cluster.first].skew_ms = 3_000
@@ -164,7 +164,7 @@ def test_a_copied_key_survives_an_earlier_delete_that_is_still_in_another_region
     assert [cluster.call(node, on_numbered_key(0, "wait 500; GET @")) for node in (1, 2)] == [b"x", b"x"]
 
 
-def test_a_copy_succeeds_without_a_replica_that_does_not_answer() -> None:
+def test_a_copy_command_succeeds_while_one_replica_does_not_answer() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "SET @a x"))
     cluster.muted = {cluster.second}
@@ -198,7 +198,7 @@ def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
     assert [one.content_type for one in cluster.get(cluster.first, b"{k}").siblings] == ["text/csv"]
 
 
-def test_a_copy_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
+def test_a_copy_command_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
     cluster = tagged_cluster()
     write_on_both_sides(
         cluster, [("HSET @a n 10", "HINCRBY @ n 5", "COPY @a @"), ("SET @a x EX 100", "SET @ mine", "COPY @a @")]
@@ -208,7 +208,7 @@ def test_a_copy_keeps_the_writes_of_the_other_side_of_a_partition() -> None:
 
 
 @pytest.mark.extended
-def test_a_copy_keeps_the_string_of_another_region_and_its_lifetime() -> None:
+def test_a_copy_command_keeps_a_string_from_another_region_and_its_ttl() -> None:
     cluster = two_regions(delay_ms=60)
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500"))
     cluster.part(2, 4, 6)
@@ -257,7 +257,7 @@ def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
     assert found == {(True, saved), (False, refused)}
 
 
-def test_one_of_two_concurrently_saved_strings_is_written_with_its_type_and_ttl() -> None:
+def test_one_of_two_concurrent_console_saves_is_written_with_its_type_and_ttl() -> None:
     cluster, found = tagged_cluster("conflicts=lww"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))
@@ -328,7 +328,7 @@ def test_adding_a_member_in_the_console_does_not_revive_a_deleted_key(
 
 @every_kind
 @pytest.mark.parametrize("kind", ADDITIONS)
-def test_only_one_of_two_editors_creates_a_key(conflicts: str, kind: str) -> None:
+def test_only_one_of_two_console_users_can_create_the_same_key(conflicts: str, kind: str) -> None:
     cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(12):
         one = begin(cluster, cluster.first, 6, adding_member(number, kind, "a", exists=False))

@@ -211,7 +211,7 @@ def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowled
 
 
 @pytest.mark.slow
-def test_many_store_commands_on_one_key_all_finish() -> None:
+def test_many_concurrent_store_commands_on_one_key_all_finish() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
@@ -414,7 +414,7 @@ def test_zunionstore_applies_its_weight_to_a_key_that_is_written_continuously() 
     assert replies == [2] and short_members(cluster, 1, 0) in orders
 
 
-def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
+def test_a_node_refuses_a_malformed_score_change_from_a_peer() -> None:
     good = rescoring.encode(0.5, max, 1.0)
     assert are_possible((Change(RESCORE, b"zm", good),))
     bad = [None, 1, good[1:], good[:8] + b"\x04" + good[9:], rescoring.encode(float("nan"))]
@@ -426,7 +426,7 @@ def test_a_node_refuses_a_malformed_change_of_a_score() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("more", [0, 300])
 @pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
-def test_a_store_command_gives_the_key_the_buckets_ttl_again(store: str, more: int) -> None:
+def test_a_store_command_renews_the_bucket_ttl_of_its_target(store: str, more: int) -> None:
     cluster = tagged_cluster("ttl=300")
     write_on_both_sides(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
     cluster.world.run(20_000)

@@ -91,7 +91,7 @@ def test_scraped_values_match_the_nodes_state() -> None:
     assert abs(found["quorate_time_seconds", ()] - time.time()) < 60
 
 
-def test_a_fenced_node_is_not_up() -> None:
+def test_a_fenced_node_is_reported_as_down_in_the_metrics() -> None:
     assert samples(facts())["quorate_up", ()] == 1
     assert samples(facts(state="fenced"))["quorate_up", ()] == 0
 
@@ -111,7 +111,7 @@ def test_histograms_are_cumulative_and_end_with_the_total() -> None:
     assert found["quorate_request_seconds_sum", (("kind", "get"),)] == pytest.approx(0.0033)
 
 
-def test_names_follow_the_conventions() -> None:
+def test_metric_names_follow_the_prometheus_conventions() -> None:
     names = [series.name for series in SERIES]
     assert len(names) == len(set(names))
     for series in SERIES:

@@ -38,7 +38,7 @@ def test_a_peer_outside_the_ring_needs_a_new_number_and_must_not_have_been_remov
     assert not made.admits(msgspec.structs.replace(make_member(6), id=member_id(5)))
 
 
-def test_a_node_outside_the_ring_counts_itself_as_known() -> None:
+def test_a_node_outside_the_ring_counts_itself_as_a_known_peer() -> None:
     made = Roster(7)
     made.change(MEMBERS, [], [])
     assert made.own is None and not made.admits(make_member(6)) and made.admits(make_member(8))
@@ -89,7 +89,7 @@ def test_a_departing_member_may_reconnect_until_it_has_finished() -> None:
     assert made.peer(2) is None and not made.admits(MEMBERS[1])
 
 
-def test_a_departing_member_need_not_have_been_known_as_a_member() -> None:
+def test_a_departing_member_is_admitted_even_if_it_was_never_known_as_a_member() -> None:
     made = roster(MEMBERS[:1])
     made.change(MEMBERS[:1], gone(2), [2])
     assert made.admits(MEMBERS[1])

@@ -118,7 +118,7 @@ def test_a_copy_that_lacks_a_table_file_is_repeated(
 
 
 @pytest.mark.extended
-def test_tables_that_are_not_needed_are_left_out(engine: RocksDbEngine, tmp_path: Path) -> None:
+def test_a_backup_copy_leaves_out_table_files_that_are_not_needed(engine: RocksDbEngine, tmp_path: Path) -> None:
     engine.write([(Space.DATA, bytes(8), b"v")])
     (tmp_path / "store" / "rocksdb" / "999999.sst").write_bytes(b"half of a table")
     engine.copy_to(tmp_path / "copy")
@@ -145,7 +145,7 @@ def files_with(directory: Path, text: bytes) -> list[str]:
 
 
 @pytest.mark.extended
-def test_a_copy_has_no_secrets_of_the_cluster(engine: RocksDbEngine, tmp_path: Path) -> None:
+def test_a_backup_copy_contains_no_cluster_secrets(engine: RocksDbEngine, tmp_path: Path) -> None:
     """The secrets are in the ring, which each store holds. One copy may be in a table file, and one still in the
     log."""
     secrets = [os.urandom(32).hex().encode() for _ in range(3)]

@@ -205,7 +205,7 @@ def test_a_store_that_lost_its_last_writes_after_a_clean_stop_is_detected(
     assert (tmp_path / "n1" / marker_module.MARKER_NAME).read_bytes() != marker
 
 
-def test_a_store_that_never_held_anything_stays_fresh(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_store_that_never_held_data_opens_as_new(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     open_engine(tmp_path / "n1", loop).close()
     engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
@@ -262,7 +262,7 @@ def test_a_copy_of_a_store_in_use_may_have_lost_writes(
     again.close()
 
 
-def test_a_copy_of_a_closed_store_is_detected_where_the_original_has_run_since(
+def test_a_copy_of_a_closed_store_is_detected_if_the_original_has_run_since(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     engine = open_engine(tmp_path / "n1", loop)

@@ -58,7 +58,9 @@ def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError
 
 
 @pytest.mark.extended
-def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_full_disk_stops_writes_and_loses_nothing_acknowledged(
+    small_disk: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     """The error names ENOSPC, no later write or sync succeeds, and earlier writes are kept."""
     path = small_disk / "n1"
     engine = open_engine(path, loop)
@@ -81,7 +83,7 @@ def test_a_full_disk_fences_and_loses_nothing_acknowledged(small_disk: Path, loo
     again.close()
 
 
-def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
+def test_a_disk_that_is_full_at_the_start_leaves_the_marker_file_intact(
     small_disk: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     path = small_disk / "n1"
@@ -103,7 +105,9 @@ def test_a_disk_that_is_full_at_the_start_leaves_the_marker_alone(
     again.close()
 
 
-def test_a_failed_write_is_final_even_if_the_disk_recovers(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_a_write_failure_is_permanent_even_if_the_disk_recovers(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     """RocksDB resumes automatically when there is space again. The node must not, until an operator has checked it."""
     engine = open_engine(tmp_path / "n1", loop)
 
@@ -143,7 +147,7 @@ class FailingOnce:
         self._database.close()
 
 
-def test_a_failed_sync_is_final_and_remembered(
+def test_a_sync_failure_is_permanent_and_is_remembered_after_a_restart(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A file that failed to sync once may claim success later, which must not be passed on."""
@@ -246,7 +250,7 @@ def test_a_database_that_lost_a_file_is_not_opened_as_an_empty_one(
     assert sorted((path / "rocksdb").glob("*.sst")) == tables, "nothing was erased"
 
 
-def test_free_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_the_free_disk_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = open_engine(small_disk / "n1", loop)
     engine._free_measured = (float("-inf"), 1.0)
     before = engine.free_fraction()

@@ -106,7 +106,7 @@ def test_a_failed_write_is_reported_before_a_running_sync(bench: LogSyncFixture)
     assert bench.failures == [BROKEN]
 
 
-def test_stopping_answers_the_waiting_requests(bench: LogSyncFixture) -> None:
+def test_stopping_the_sync_thread_answers_the_waiting_requests(bench: LogSyncFixture) -> None:
     for name in "abc":
         bench.disk.allowed.release()
         bench.request(name)
@@ -115,7 +115,7 @@ def test_stopping_answers_the_waiting_requests(bench: LogSyncFixture) -> None:
     assert bench.answers == [("a", None), ("b", None), ("c", None)]
 
 
-def test_waiting_requests_are_bounded(bench: LogSyncFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_waiting_sync_requests_is_bounded(bench: LogSyncFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_sync, "IN_FLIGHT_REQUESTS_MAX", 3)
     for name in "abc":
         bench.request(name)
@@ -129,7 +129,7 @@ def test_waiting_requests_are_bounded(bench: LogSyncFixture, monkeypatch: pytest
     bench.run_until_answered(4)
 
 
-def test_a_closed_loop_ends_the_thread(bench: LogSyncFixture) -> None:
+def test_closing_the_event_loop_ends_the_sync_thread(bench: LogSyncFixture) -> None:
     bench.request("a")
     bench.loop.close()
     bench.disk.allowed.release()

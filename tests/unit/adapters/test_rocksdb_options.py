@@ -57,7 +57,7 @@ def test_a_read_does_not_load_the_whole_filter_of_a_file(tmp_path: Path, wanted:
 
 
 @pytest.mark.extended
-def test_several_small_memtables_make_one_table(tmp_path: Path) -> None:
+def test_several_small_memtables_are_flushed_into_one_table_file(tmp_path: Path) -> None:
     """Small memtables are quick to insert into, but one table file for each would be compacted again and again."""
     engine = RocksDbEngine(tmp_path, lambda call: call(), write_buffer_bytes=8 * MIB)
     noise = random.Random(2)

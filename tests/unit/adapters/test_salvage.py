@@ -71,7 +71,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("layer", [0, 1])
-def test_a_damaged_table_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
+def test_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
     damage_file(table(store, layer), how)
     _, gaps = salvage(store)
     found = contents(store)
@@ -86,7 +86,7 @@ def test_a_damaged_table_loses_only_the_keys_that_it_may_have_held(store: Path, 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("name", ["MANIFEST-*", "CURRENT"])
-def test_a_damaged_list_of_tables_loses_nothing(store: Path, name: str, how: str) -> None:
+def test_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> None:
     damage_file(next(store.glob(f"rocksdb/{name}")), how)
     with pytest.raises(DamagedStore), open_engine(store):
         pass
@@ -95,7 +95,7 @@ def test_a_damaged_list_of_tables_loses_nothing(store: Path, name: str, how: str
 
 
 @pytest.mark.extended
-def test_writes_behind_a_damaged_record_of_the_log_are_kept(store: Path) -> None:
+def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
     written = {b"\0\2logged %03d" % number: NOISE.randbytes(1_000) for number in range(200)}
     with open_engine(store) as engine:
         for key, value in written.items():
@@ -120,7 +120,9 @@ def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
 
 
 @pytest.mark.parametrize("moved", [False, True])
-def test_a_start_finishes_an_interrupted_swap(store: Path, monkeypatch: pytest.MonkeyPatch, moved: bool) -> None:
+def test_a_start_finishes_an_interrupted_swap_of_a_salvaged_store(
+    store: Path, monkeypatch: pytest.MonkeyPatch, moved: bool
+) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(salvage_module, "_swap_in_rebuilt", lambda store: None)
         salvage(store)

@@ -96,7 +96,7 @@ def test_a_power_loss_drops_all_unsynced_writes() -> None:
 
 
 @pytest.mark.parametrize("survivors", [0, 1, 2, 3])
-def test_a_torn_log_keeps_whole_batches_from_the_first_on(survivors: int) -> None:
+def test_a_torn_log_keeps_a_prefix_of_whole_batches(survivors: int) -> None:
     engine, _ = with_five_batches()
     heir = engine.crash(lose_unsynced=True, rng=FixedRng(survivors))
     assert keys(heir) == [b"%d" % number for number in range(2 + survivors)] + [b"last"]
@@ -182,7 +182,7 @@ def test_a_store_that_lost_all_its_data_opens_as_new() -> None:
 
 
 @pytest.mark.parametrize("applied", [False, True])
-def test_a_failed_write_is_final_and_either_stored_or_not(applied: bool) -> None:
+def test_a_failed_write_is_permanent_and_is_either_fully_stored_or_absent(applied: bool) -> None:
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     put(engine, b"1")
@@ -236,7 +236,7 @@ def test_a_disk_failure_persists_across_a_process_restart() -> None:
         put(heir, b"5")
 
 
-def test_a_flipped_byte_shows_in_the_value() -> None:
+def test_a_flipped_byte_changes_the_value_that_is_read() -> None:
     engine, _ = with_five_batches()
     assert engine.flip_byte(Space.DATA, b"0", 0, mask=0x01)
     assert engine.get(Space.DATA, b"0") == b"w"

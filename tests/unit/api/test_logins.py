@@ -100,7 +100,7 @@ def test_all_clients_of_a_host_can_log_in_at_once() -> None:
     assert {name_of(found) for found in waiting} == {"shop"}
 
 
-def test_a_random_password_needs_no_slow_hash() -> None:
+def test_a_generated_password_needs_no_slow_hash() -> None:
     """Applications can then log in while attackers keep the hashing thread busy, even hundreds after a restart."""
     lock_table = LockTable(held=True)
     lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_random(b"random", bytes(SALT_BYTES))])})
@@ -231,7 +231,7 @@ def test_a_network_prefix_counts_as_one_address_and_prefixes_use_bounded_memory(
     assert len(lock_table.logins._failures_expire_ms) <= ADDRESSES_MAX
 
 
-def test_changes_of_users_apply_to_logged_in_clients() -> None:
+def test_user_changes_apply_to_clients_that_are_already_logged_in() -> None:
     lock_table = LockTable()
     [old] = lock_table.check("shop", PASSWORD)
     assert isinstance(old, Login) and lock_table.logins.renewed(old) is not None
@@ -248,7 +248,7 @@ def test_changes_of_users_apply_to_logged_in_clients() -> None:
     assert lock_table.logins.renewed(DEFAULT) == DEFAULT
 
 
-def test_a_user_may_change_while_its_password_is_hashed() -> None:
+def test_a_user_can_be_changed_while_its_password_is_being_hashed() -> None:
     lock_table = LockTable(held=True)
     found = lock_table.check("shop", PASSWORD)
     lock_table.logins.renew({})

@@ -17,7 +17,7 @@ from quorate.base.admission.concurrency import WINDOW_MS as LIMIT_WINDOW_MS
 from quorate.base.admission.hedging import TokenBudget
 
 
-def test_extra_requests_stay_below_their_fraction_after_the_first_burst() -> None:
+def test_hedged_requests_stay_below_their_budget_after_the_first_burst() -> None:
     budget = TokenBudget(0.05, 50.0)
     extra = sum(budget.take() for _ in range(1_000))
     assert extra == 50
@@ -157,7 +157,7 @@ def test_the_admission_limit_shrinks_when_most_requests_are_late_and_then_recove
 
 
 @pytest.mark.parametrize("in_flight", [1, LIMIT_MIN])
-def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_limit(in_flight: int) -> None:
+def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_admission_limit(in_flight: int) -> None:
     limit = ConcurrencyLimit(8_192, 0.0)
     serve(limit, 0.0, 900.0, in_flight, requests=1)
     assert limit.limit == 8_192

@@ -21,6 +21,6 @@ def test_a_byte_search_stops_at_its_limit(text: bytes, limit: int) -> None:
 @given(TEXTS)
 @example(b"9" * DIGITS_MAX)
 @example(b"9" * (DIGITS_MAX + 1))
-def test_only_digits_within_the_range_parse_as_a_number(text: bytes) -> None:
+def test_only_digit_strings_within_the_range_parse_as_a_number(text: bytes) -> None:
     expected = int(text) if text.isdigit() and len(text) <= DIGITS_MAX else -1
     assert decimal_in(b"1" + text + b"1", 1, 1 + len(text)) == expected

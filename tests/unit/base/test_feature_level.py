@@ -78,7 +78,7 @@ def test_the_feature_level_cannot_be_raised_during_a_membership_change():
     assert isinstance(raised(cluster), Failure) and levels(cluster) == {FEATURE_LEVEL_MIN}
 
 
-def test_new_and_detached_clusters_have_the_highest_level(tmp_path: Path):
+def test_new_and_detached_clusters_have_the_highest_feature_level(tmp_path: Path):
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     ring = read_cluster_file(tmp_path / "cluster.json").founding()
     assert of_value(ring).level == of_value(of_another_cluster(ring, "d" * 32, {})).level == FEATURE_LEVEL_MAX
@@ -90,7 +90,7 @@ def test_a_ring_of_a_newer_version_is_refused():
         of_value(to_value(newer, 0))
 
 
-def test_a_directory_keeps_its_highest_level_and_refuses_older_programs(tmp_path: Path):
+def test_a_data_directory_keeps_its_highest_level_and_refuses_older_versions(tmp_path: Path):
     directory = DataDirectory.open(tmp_path / "n1")
     directory.claim(Identity("c" * 32, "a" * 32, "n1", 1, "rocksdb"))
     directory.require_level(FEATURE_LEVEL_MAX)

@@ -79,5 +79,5 @@ def test_recent_statistics_drop_samples_older_than_two_windows() -> None:
     }  # fmt: skip
 
 
-def test_every_result_has_a_counter_from_the_start() -> None:
+def test_every_request_result_has_a_counter_from_the_start() -> None:
     assert Measures(0.0).requests() == {"get": dict.fromkeys(GET_RESULTS, 0), "put": dict.fromkeys(PUT_RESULTS, 0)}

@@ -40,7 +40,7 @@ def slot_bit_by_bit(data: bytes) -> int:
         (b"foo}bar{x}", slot_bit_by_bit(b"x")),
     ],
 )
-def test_slots_are_those_of_redis_cluster(name: bytes, slot: int) -> None:
+def test_key_slots_match_those_of_redis_cluster(name: bytes, slot: int) -> None:
     """The cases of the Redis Cluster specification, hash tags included."""
     assert slot_of_name(name) == slot
 

@@ -56,7 +56,7 @@ def test_no_task_step_runs_before_the_task_is_started(world):
         ("hurry", 50, 100, [0, 50]),
     ],
 )
-def test_requests_for_a_step_are_neither_lost_nor_run_concurrently(world, tasks, call, at_ms, delay_ms, expected):
+def test_wakeups_of_a_task_are_neither_lost_nor_run_concurrently(world, tasks, call, at_ms, delay_ms, expected):
     times = []
 
     async def step():

@@ -30,7 +30,7 @@ def test_sampling_finds_a_hot_key_in_a_periodic_access_pattern(hot_every: int) -
     assert traffic.hottest(20_000.0)[0] == (b"b", b"hot", pytest.approx(REQUESTS / 5 / hot_every, rel=0.35), 0)
 
 
-def test_a_key_that_is_no_longer_used_is_forgotten() -> None:
+def test_a_hot_key_that_is_no_longer_used_is_forgotten() -> None:
     traffic = Traffic(0.0)
     run_five_seconds(traffic, 0, 2)
     for number in range(PERIODS):

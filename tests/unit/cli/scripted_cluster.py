@@ -25,7 +25,7 @@ def steady(version: int) -> dict[str, Any]:
     return {"ring_version": version, "forced": False, "plan": None}
 
 
-def under_way(version: int, plan: str, stage: str = "read old", left: int = 100, **more: Any) -> dict[str, Any]:
+def in_progress(version: int, plan: str, stage: str = "read old", left: int = 100, **more: Any) -> dict[str, Any]:
     filled = left == 0
     figures = {"filled": filled, "partitions": 200, "partitions_left": left, "received_records": 12}
     figures |= {
@@ -43,7 +43,7 @@ def under_way(version: int, plan: str, stage: str = "read old", left: int = 100,
     return {**steady(version), **fields, "waiting": ["n4 to be filled"], "members": members, **more}
 
 
-class Cluster:
+class ScriptedCluster:
     """Nodes that all send the replies in `transfers` in order, and repeat the last."""
 
     def __init__(self, nodes: int = 1) -> None:
@@ -122,14 +122,14 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedCluster]:
     """Three scripted nodes. Commands poll them without pauses."""
     monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
-    made = Cluster(3)
+    made = ScriptedCluster(3)
     yield made
     for node in made.nodes:
         node.close()
 
 
-def call(cluster: Cluster, *arguments: str) -> int:
+def call(cluster: ScriptedCluster, *arguments: str) -> int:
     return run([*arguments, "--node", cluster.nodes[0].address])

@@ -112,7 +112,7 @@ def test_delete_without_a_context_removes_the_current_value(node: Callable[..., 
     assert scripted.commands == [[b"KV.GET", b"b:k", b"LIFETIMES"], [b"KV.DEL", b"b:k", b"CTX", b"ctx"]]
 
 
-def test_put_passes_its_options(node: Callable[..., ScriptedNode]) -> None:
+def test_the_put_command_passes_its_options_to_the_node(node: Callable[..., ScriptedNode]) -> None:
     scripted = node(b"$3\r\nctx\r\n")
     options = ["--context", "c", "--w", "2", "--ttl", "9", "--type", "a/b", "--timeout-ms", "70", "--strict"]
     assert run(["put", "b", "k", "v", *options, "--node", scripted.address, "--password", "open"]) == 0
@@ -142,7 +142,7 @@ def test_put_reads_the_value_from_standard_input(
     assert [command[:3] for command in scripted.commands] == [[b"KV.PUT", b"b:k", b"milk\n"]] * 2
 
 
-def test_keys_follows_the_cursor_to_the_limit(
+def test_the_keys_command_follows_the_cursor_up_to_the_limit(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
     pages = {
@@ -157,7 +157,7 @@ def test_keys_follows_the_cursor_to_the_limit(
     assert len(scripted.commands) == 3
 
 
-def test_keys_refuses_a_page_that_repeats_itself(node: Callable[..., ScriptedNode]) -> None:
+def test_the_keys_command_refuses_a_page_that_repeats_itself(node: Callable[..., ScriptedNode]) -> None:
     assert run(["keys", "b", "--node", node(b"*2\r\n$1\r\nc\r\n*0\r\n").address]) == 1
 
 
@@ -238,7 +238,7 @@ def test_the_first_usable_node_of_several_is_used(
         assert words in told
 
 
-def test_a_command_with_a_time_limit_uses_it(node: Callable[..., ScriptedNode]) -> None:
+def test_a_command_honours_its_timeout_option(node: Callable[..., ScriptedNode]) -> None:
     replies = [
         b"$2\r\nc1\r\n",
         b"",
@@ -255,7 +255,7 @@ def test_a_command_with_a_time_limit_uses_it(node: Callable[..., ScriptedNode]) 
 
 @pytest.mark.parametrize("words", ["keys b", "index query b i", "watch b --once"])
 @pytest.mark.parametrize("form", [[], ["--json"]])
-def test_listed_keys_cannot_control_a_terminal(
+def test_listed_keys_cannot_inject_terminal_control_codes(
     node: Callable[..., ScriptedNode],
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,

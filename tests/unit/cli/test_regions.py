@@ -13,7 +13,7 @@ from quorate.cli.inspection.staleness import print_staleness
 from quorate.cli.inspection.status import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings
-from tests.unit.cli.scripted_cluster import Cluster, call, cluster
+from tests.unit.cli.scripted_cluster import ScriptedCluster, call, cluster
 
 __all__ = ["cluster"]
 
@@ -27,14 +27,16 @@ __all__ = ["cluster"]
     ],
 )
 def test_invalid_ways_to_name_nodes_and_regions_are_refused(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], arguments: list[str], message: str
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
     assert call(cluster, *arguments, "--plan-only") == 2
     assert message in capfd.readouterr().err
     assert not cluster.sent(b"KV.PLAN")
 
 
-def test_a_region_that_joins_is_named_with_its_nodes(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_region_that_joins_is_named_with_its_nodes(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.consequences = ["us gets a copy of all data"]
     assert call(cluster, "join", "--region", "us", "--plan-only") == 0
     out = capfd.readouterr().out
@@ -79,7 +81,7 @@ def test_where_shows_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) 
     assert "region" not in capfd.readouterr().out
 
 
-def test_ring_shares_are_calculated_within_each_region(capfd: pytest.CaptureFixture[str]) -> None:
+def test_ring_ownership_shares_are_calculated_within_each_region(capfd: pytest.CaptureFixture[str]) -> None:
     members = [
         {"name": name, "number": number, "region": region, "weight": 1, "zone": "", "host": "h", "id": "f"}
         for number, (name, region) in enumerate([("n1", "eu"), ("n2", "us"), ("n3", "us")], 1)

@@ -47,13 +47,13 @@ def test_every_path_argument_of_every_command_refuses_urls():
     ],
 )
 @pytest.mark.parametrize("command", [("backup",), ("export", "b"), ("restore",)])
-def test_a_url_does_not_become_a_local_name(tmp_path, command, url):
+def test_a_url_is_not_mistaken_for_a_local_file_name(tmp_path, command, url):
     assert run([*command, url]) == 2
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("name", ["./s3:/b", "12:30.jsonl", "2026-12-29T12:30:00/b", "ann@home/b"])
-def test_local_names_may_have_colons(name):
+def test_local_file_names_may_contain_colons(name):
     assert LocalPath().convert(name, None, None).name
 
 

@@ -221,7 +221,7 @@ def test_garbage_closes_the_connection_and_fails_the_waiting_requests(garbage: b
 
 
 @pytest.mark.sources
-def test_an_endless_reply_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_reply_is_cut_off_at_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         connection, transport = connection_of(Traffic())
         future = connection.send(b"x", 1_000.0, streams.now_ms())
@@ -246,7 +246,7 @@ def test_a_blocked_connection_accepts_no_more_requests() -> None:
     asyncio.run(main())
 
 
-def test_waiting_for_a_slot_ends_with_a_slot_or_a_timeout() -> None:
+def test_a_call_that_waits_for_an_in_flight_slot_gets_one_or_times_out() -> None:
     async def main() -> None:
         traffic = Traffic()
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
@@ -303,7 +303,7 @@ def test_calls_in_flight_never_exceed_the_limit(monkeypatch: pytest.MonkeyPatch)
     assert max(seen) == 20
 
 
-def test_a_call_that_cannot_use_its_slot_passes_it_on() -> None:
+def test_a_call_that_cannot_use_its_in_flight_slot_passes_it_on() -> None:
     async def main() -> None:
         session = Session([], None, Router(StreamNode))
         connection, _ = connection_of(session.traffic)
@@ -405,7 +405,7 @@ def test_closing_ends_running_calls_with_their_true_outcome() -> None:
         asyncio.run(main(cluster))
 
 
-def test_connecting_fails_without_leaving_anything_open() -> None:
+def test_a_failed_connect_leaves_no_socket_open() -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].script = lambda arguments: HANG
         with pytest.raises(QuorateError):

@@ -116,7 +116,7 @@ def test_each_call_has_its_own_operation_id(play) -> None:
     play(scenario)
 
 
-def test_requests_go_straight_to_replicas(play) -> None:
+def test_requests_go_directly_to_a_replica(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for index in range(60):
             await db.bucket("b").put(f"k{index}", b"")
@@ -130,7 +130,7 @@ def test_requests_go_straight_to_replicas(play) -> None:
     play(scenario, nodes=6)
 
 
-def test_a_bucket_with_one_replica_is_routed_to_it(flavour: str) -> None:
+def test_requests_for_a_bucket_with_one_replica_go_to_that_replica(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
             for index in range(30):
@@ -394,7 +394,7 @@ def test_a_leaving_node_answers_the_requests_in_flight(flavour: str) -> None:
         asyncio.run(main(cluster))
 
 
-def test_keys_come_in_pages(play) -> None:
+def test_keys_are_listed_page_by_page(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
         names = [f"k{index:04}" for index in range(2_345)]
@@ -433,7 +433,7 @@ def test_update_merges_siblings_and_writes_with_their_context(play) -> None:
     play(scenario)
 
 
-def test_update_of_an_absent_key_begins_with_none(play) -> None:
+def test_update_of_an_absent_key_passes_none_to_its_function(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
         for expected in (1, 2, 3):

@@ -24,7 +24,7 @@ def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, pat
     return admission
 
 
-def test_calls_are_served_in_order_but_retries_come_first(loop) -> None:
+def test_queued_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     queue = CallQueue()
     first, second = joined(loop, queue, 0, 100), joined(loop, queue, 0, 100)
     retry = joined(loop, queue, 0, 100, retry=True)
@@ -33,7 +33,7 @@ def test_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     assert not second.done()
 
 
-def test_a_call_waits_while_the_queue_moves_and_a_retry_until_its_deadline(loop) -> None:
+def test_a_queued_call_waits_while_the_queue_moves_and_a_retry_waits_until_its_deadline(loop) -> None:
     queue = CallQueue()
     others = [joined(loop, queue, 0, 100) for _ in range(5)]
     last = joined(loop, queue, 0, 100)

@@ -88,7 +88,7 @@ def test_a_retry_to_a_distant_node_fits_in_the_time_that_its_call_has_left(monke
 
 
 @both
-def test_a_distant_node_gets_the_time_that_is_left_after_the_round_trip(flavour: str) -> None:
+def test_a_distant_node_gets_the_timeout_minus_the_round_trip(flavour: str) -> None:
     """Otherwise the node might begin a write that the client has given up, and whose retry another node has done."""
 
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
@@ -117,7 +117,7 @@ def test_members_reported_by_a_distant_node_are_connected_before_calls_use_them(
     assert not any(node.suspected for node in far_router(FAR_MS - 1).nodes.values())
 
 
-def test_two_silent_nodes_leave_time_for_a_third_however_far_it_is() -> None:
+def test_two_silent_nodes_leave_enough_time_for_a_third_however_far_it_is() -> None:
     command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
     for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
         router = far_router(distance_ms)
@@ -146,7 +146,7 @@ def test_the_client_does_not_spend_calls_on_remeasuring_a_distant_node() -> None
     assert far.distance_ms == 2.0, "a quick reply shows that it has come nearer"
 
 
-def test_probes_wait_longer_in_case_the_node_is_distant() -> None:
+def test_probes_get_a_longer_timeout_in_case_the_node_is_distant() -> None:
     node = Node("127.0.0.1:1")
     patience = []
     for _ in range(9):

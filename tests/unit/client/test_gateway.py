@@ -45,7 +45,7 @@ def test_the_client_uses_the_gateway_only_while_no_member_answers() -> None:
     assert router.pick(replicas) is seed
 
 
-def test_a_member_that_is_down_for_a_moment_needs_no_gateway() -> None:
+def test_a_briefly_unreachable_member_does_not_switch_the_client_to_the_gateway() -> None:
     router, _ = behind_gateway(3)
     for node in router.nodes.values():
         node.on_probe_reply()

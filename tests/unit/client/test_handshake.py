@@ -22,7 +22,7 @@ LOST = AttemptFailure(FailureKind.LOST, "the connection was lost")
 both = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
-def test_the_handshake_depends_on_what_the_client_already_knows() -> None:
+def test_the_handshake_commands_depend_on_what_the_client_already_knows() -> None:
     said = {
         (password, cluster_id): [command.verb for command in Handshake(password, cluster_id).commands()]
         for password in (None, "secret")
@@ -100,7 +100,9 @@ def test_every_connection_starts_with_a_handshake(flavour: str) -> None:
 
 @both
 @pytest.mark.sources
-def test_a_node_that_took_long_to_answer_is_asked_once_more(flavour: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_was_slow_to_answer_the_handshake_is_asked_once_more(
+    flavour: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The node may have been paused all that time, and would then consider the client's clock slow."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -114,7 +116,7 @@ def test_a_node_that_took_long_to_answer_is_asked_once_more(flavour: str, monkey
         asyncio.run(main(cluster))
 
 
-def answers_after_both_words(node: FakeNode) -> Callable[..., object]:
+def answer_after_both_commands(node: FakeNode) -> Callable[..., object]:
     """A node that keeps its reply to AUTH back until it has been asked for its cluster."""
     usual = node.answer
     kept: dict[Any, object] = {}
@@ -136,7 +138,7 @@ def test_both_handshake_commands_share_one_round_trip(flavour: str) -> None:
             await db.bucket("b").put("k", b"")
             cluster.kill(0)
             (node,) = cluster.nodes
-            node.answer = answers_after_both_words(node)
+            node.answer = answer_after_both_commands(node)
             cluster.revive(0)
             await db.bucket("b").get("k")
             assert len(node.sent(b"AUTH")) == node.connections_made

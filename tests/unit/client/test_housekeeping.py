@@ -57,7 +57,7 @@ def test_the_first_seed_that_answers_supplies_the_ring() -> None:
     assert sorted(to_close) == ["10.0.0.2:7401", "10.0.0.9:7401"], "the node that told the ring is kept and used"
 
 
-def test_a_seed_known_by_another_address_is_the_gateway_until_a_member_answers() -> None:
+def test_a_seed_with_an_unadvertised_address_is_the_gateway_until_a_member_answers() -> None:
     router: Router[Node] = Router(Node)
     seeds = ["localhost:7401", "localhost:7402"]
     _, to_close = learn(router, seeds, {"localhost:7401": ring_of([1])})
@@ -76,14 +76,14 @@ def test_a_seed_known_by_another_address_is_the_gateway_until_a_member_answers()
     assert "localhost:7402" in to_close and router.gateway is None
 
 
-def test_members_are_asked_for_a_newer_ring_only() -> None:
+def test_a_ring_refresh_asks_only_for_a_newer_ring() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2], version=7))
     asked, _ = learn(router, ["10.0.0.1:7401"], {"10.0.0.1:7401": None})
     assert [(address, command.head.endswith(b"$1\r\n7\r\n")) for address, command in asked] == [("10.0.0.1:7401", True)]
 
 
-def test_suspected_members_are_asked_last_and_after_the_seeds() -> None:
+def test_a_ring_refresh_asks_suspected_members_last() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2, 3]))
     router.nodes["10.0.0.1:7401"].suspect(0.0)
@@ -193,7 +193,7 @@ def test_an_invalid_ring_is_ignored(reply: object) -> None:
         ("ERR unknown command 'KV.RING'", "not the client port of a Quorate node"),
     ],
 )
-def test_a_refusal_is_reported_and_does_not_stop_a_good_seed(error: str, words: str) -> None:
+def test_a_refusing_seed_is_reported_and_does_not_prevent_using_a_good_one(error: str, words: str) -> None:
     router: Router[Node] = Router(Node)
     refusal = hiredis.ReplyError(error)
     with pytest.raises(CallerError, match=words) as caught:

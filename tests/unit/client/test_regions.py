@@ -62,7 +62,7 @@ def put() -> Any:
         ("ap", DISTANCES_MS, "ap"),
     ],
 )
-def test_a_client_belongs_to_the_region_that_is_named_or_nearest(
+def test_a_client_uses_the_named_region_or_else_the_nearest(
     wanted: str | None, distances_ms: dict[str, float], own: str
 ) -> None:
     router = measured_router(wanted, distances_ms)
@@ -118,7 +118,7 @@ def test_the_chosen_region_carries_over_to_another_event_loop_or_process() -> No
     assert region_of(router, router.choose(b"together", put())) == "us"
 
 
-def test_buckets_stored_in_other_regions_are_requested_there() -> None:
+def test_requests_for_a_bucket_stored_in_another_region_go_to_that_region() -> None:
     router = measured_router()
     placement = {
         b"american": Placement(3, regions="us,ap"),

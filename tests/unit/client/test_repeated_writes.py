@@ -32,7 +32,7 @@ async def retried(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
 
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
-def test_a_write_is_retried_unchanged(flavour: str) -> None:
+def test_a_write_is_retried_with_the_same_request(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         async with connected(flavour, cluster.seeds, timeout_ms=5_000) as db:
             carts = db.bucket("carts")

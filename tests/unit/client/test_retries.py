@@ -56,14 +56,14 @@ def failure(kind: FailureKind, retry_after_ms: int = 0) -> AttemptFailure:
     return AttemptFailure(kind, f"it was {kind.value}", retry_after_ms)
 
 
-def asked(operation: Operation[Node], now: float = 0.0) -> tuple[Node, float]:
+def next_attempt(operation: Operation[Node], now: float = 0.0) -> tuple[Node, float]:
     """Return the next node to ask, and the milliseconds to wait for it. There must be no pause before it."""
     node, limit_ms = operation.next(now)
     assert node is not None
     return node, limit_ms
 
 
-def ending(operation: Operation[Node], kinds: list[FailureKind], now: float = 1.0) -> QuorateError:
+def final_error(operation: Operation[Node], kinds: list[FailureKind], now: float = 1.0) -> QuorateError:
     """The error that ends an operation whose attempts fail like `kinds`, the last kind for ever."""
     with pytest.raises(QuorateError) as caught:
         for index in range(1_000):
@@ -78,32 +78,32 @@ def ending(operation: Operation[Node], kinds: list[FailureKind], now: float = 1.
 
 def test_a_lost_read_is_retried_on_another_node() -> None:
     _, operation = start(read())
-    first, attempt_ms = asked(operation)
+    first, attempt_ms = next_attempt(operation)
     operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
-    assert asked(operation, 1.0)[0] is not first, "at once"
+    assert next_attempt(operation, 1.0)[0] is not first, "at once"
 
 
-def test_a_lost_write_is_retried_with_the_same_bytes_and_then_unknown() -> None:
+def test_a_lost_write_is_retried_unchanged_and_then_reported_as_unknown() -> None:
     command = put()
     _, operation = start(command)
-    first, attempt_ms = asked(operation)
+    first, attempt_ms = next_attempt(operation)
     operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
     assert command.payload(100, 0).count(b"%d" % 10**18) == 1
-    error = ending(operation, [FailureKind.UNAVAILABLE])
+    error = final_error(operation, [FailureKind.UNAVAILABLE])
     assert isinstance(error, OutcomeUnknown), "a later 'not done' is no answer to the attempt that was lost"
     assert "127.0.0.1:740" in str(error)
 
 
-def test_a_write_that_was_never_sent_is_unavailable() -> None:
+def test_a_write_that_was_never_sent_is_reported_as_unavailable() -> None:
     _, operation = start(put())
-    error = ending(operation, [FailureKind.NOT_SENT])
+    error = final_error(operation, [FailureKind.NOT_SENT])
     assert type(error) is Unavailable
     assert [str(error).count(f"127.0.0.1:740{n}") for n in (1, 2, 3)] == [1, 1, 1], "each reason is told once"
 
 
 def test_a_change_without_operation_id_is_not_retried_once_sent() -> None:
     _, operation = start(bucket_command(b"carts", {"n": 1}))
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     with pytest.raises(OutcomeUnknown):
         operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
 
@@ -120,48 +120,48 @@ def test_an_unknown_outcome_names_the_next_step() -> None:
     finish(Counter(calls, b"b", "k").increment(1))
     for command, words in zip(sent, (r"retry\(\) to repeat it", "read the key before you repeat it"), strict=True):
         _, operation = start(command)
-        node, attempt_ms = asked(operation)
+        node, attempt_ms = next_attempt(operation)
         with pytest.raises(OutcomeUnknown, match=words):
             operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
 
 
 def test_a_change_without_operation_id_is_retried_if_not_sent() -> None:
     _, operation = start(bucket_command(b"carts", {"n": 1}))
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 1.0)
-    assert asked(operation, 1.0)[0] is not node
+    assert next_attempt(operation, 1.0)[0] is not node
 
 
 def test_a_refusal_ends_a_call_immediately_with_the_nodes_message() -> None:
     _, operation = start(put())
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     with pytest.raises(CallerError, match="w=9 is above n=3"):
         operation.failed(node, hiredis.ReplyError("ERR w=9 is above n=3"), attempt_ms, 1.0)
 
 
 def test_a_refusal_after_a_lost_attempt_is_reported_as_an_unknown_outcome() -> None:
     _, operation = start(put())
-    assert isinstance(ending(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
+    assert isinstance(final_error(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
 
 
 def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
     _, operation = start(put())
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     reply = hiredis.ReplyError("OVERLOADED retry-after-ms=70 too many requests")
     operation.failed(node, reply, attempt_ms, 1.0)
     assert operation.next(1.0) == (None, 70)
-    asked(operation, 71.0)
+    next_attempt(operation, 71.0)
 
 
 def test_overload_that_lasts_until_the_deadline_is_reported_as_overload() -> None:
     _, operation = start(put())
-    error = ending(operation, [FailureKind.OVERLOADED])
+    error = final_error(operation, [FailureKind.OVERLOADED])
     assert isinstance(error, Overloaded)
 
 
 def test_overload_past_the_deadline_is_reported_immediately() -> None:
     _, operation = start(put())
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
     with pytest.raises(Overloaded) as caught:
         operation.next(1.0)
@@ -172,7 +172,7 @@ def test_overload_past_the_deadline_is_reported_immediately() -> None:
 def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: object) -> None:
     command = put()
     _, operation = start(command, nodes=1)
-    node, attempt_ms = asked(operation)
+    node, attempt_ms = next_attempt(operation)
     operation.failed(node, reply, attempt_ms, 1.0)
     with pytest.raises(OutcomeUnknown):
         operation.next(TIMEOUT_MS)
@@ -203,10 +203,10 @@ def test_retry_pauses_are_bounded_and_jittered() -> None:
     assert len(set(found[6:])) > 90
 
 
-def test_only_some_of_many_nodes_are_tried_between_two_pauses() -> None:
+def test_only_some_of_many_nodes_are_tried_between_two_retry_pauses() -> None:
     _, operation = start(read(), nodes=100)
     for _ in range(ATTEMPTS_PER_ROUND_MAX):
-        node, limit_ms = asked(operation)
+        node, limit_ms = next_attempt(operation)
         operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, 0.0)
     assert operation.next(0.0)[0] is None
 
@@ -217,7 +217,7 @@ def test_a_write_that_got_unavailable_is_not_retried_on_suspected_nodes() -> Non
     for other in others:
         other.suspect(0.0)
     for _ in range(3):
-        node, attempt_ms = asked(operation)
+        node, attempt_ms = next_attempt(operation)
         assert node is healthy, "a stopped node might do the write hours later"
         operation.failed(node, failure(FailureKind.UNAVAILABLE), attempt_ms, 1.0)
         assert operation.next(1.0)[0] is None
@@ -229,26 +229,26 @@ def test_no_attempt_begins_after_the_deadline() -> None:
         operation.next(TIMEOUT_MS + 1.0)
 
 
-def test_one_silent_node_leaves_time_for_another() -> None:
+def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
     router, operation = start(put())
     for node in router.nodes.values():
         for _ in range(100):
             node.observe(5_000.0)
-    _, attempt_ms = asked(operation)
+    _, attempt_ms = next_attempt(operation)
     assert attempt_ms <= TIMEOUT_MS / 2
 
 
 def test_the_only_node_gets_the_whole_timeout() -> None:
     _, operation = start(put(), nodes=1)
-    assert asked(operation)[1] == TIMEOUT_MS
+    assert next_attempt(operation)[1] == TIMEOUT_MS
 
 
 def test_a_cluster_wide_request_gets_half_the_timeout_per_attempt() -> None:
     _, operation = start(read_command("KV.STATUS"))
-    assert asked(operation)[1] == TIMEOUT_MS / 2
+    assert next_attempt(operation)[1] == TIMEOUT_MS / 2
 
 
-def test_retries_are_a_tenth_of_the_calls_in_the_long_run() -> None:
+def test_retries_are_limited_to_a_tenth_of_the_calls_in_the_long_run() -> None:
     budget = RetryBudget()
     burst = sum(budget.spend(0.0) for _ in range(10 * RETRY_TOKENS_MAX))
     assert burst == RETRY_TOKENS_MAX
@@ -264,16 +264,16 @@ def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_toke
     _, waits = start(read(), budget=budget)
     _, first = start(read(), budget=budget)
     for operation in (waits, first):
-        node, attempt_ms = asked(operation)
+        node, attempt_ms = next_attempt(operation)
         operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 0.0)
-        node, attempt_ms = asked(operation)
+        node, attempt_ms = next_attempt(operation)
         operation.failed(node, failure(FailureKind.LOST), attempt_ms, 0.0)
         assert operation.next(0.0)[0] is None, "only what was not sent is retried for nothing"
     later = 1_000 / RETRY_TOKENS_PER_S
-    node, _ = asked(first, later)
+    node, _ = next_attempt(first, later)
     assert waits.next(later)[0] is None
     first.succeeded(node)
-    asked(waits, later)
+    next_attempt(waits, later)
 
 
 @examples(30)
@@ -308,7 +308,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
 
 def test_an_attempt_that_the_deadline_cuts_short_does_not_hide_the_reason() -> None:
     _, operation = start(put(), nodes=1)
-    node, limit_ms = asked(operation)
+    node, limit_ms = next_attempt(operation)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "no connection within 3 ms"), 3.0, TIMEOUT_MS)
     with pytest.raises(Unavailable, match="another cluster"):

@@ -50,7 +50,7 @@ def test_the_fastest_replica_is_preferred() -> None:
     assert router.pick(replicas) is replicas[1]
 
 
-def test_equal_nodes_share_the_load() -> None:
+def test_equally_fast_nodes_share_the_load() -> None:
     router = router_of(ring_of([1, 2, 3]))
     replicas = router.replicas(b"b", 0)
     for node in replicas:
@@ -90,7 +90,7 @@ def test_an_unused_nodes_latency_decays_until_it_is_tried_again() -> None:
     assert router.pick(replicas) is not slow, "one try, not a burst"
 
 
-def test_a_silent_node_is_avoided_at_once_whatever_its_latency_was() -> None:
+def test_a_silent_node_is_avoided_immediately_whatever_its_latency_was() -> None:
     router = router_of(ring_of([1, 2, 3]))
     best, *others = replicas = router.replicas(b"b", 0)
     best.observe(1.0)
@@ -127,7 +127,7 @@ def test_a_suspected_node_is_avoided_until_it_answers_a_probe() -> None:
     assert not replicas[0].suspected
 
 
-def test_probes_back_off_up_to_a_bound() -> None:
+def test_probe_intervals_grow_up_to_a_bound() -> None:
     node = Node("127.0.0.1:1")
     delays = []
     for _ in range(40):

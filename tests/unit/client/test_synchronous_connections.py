@@ -20,7 +20,7 @@ from tests.unit.client_fakes import HANG, FakeCluster
 
 
 @pytest.mark.extended
-def test_threads_share_a_client() -> None:
+def test_several_threads_can_share_one_client() -> None:
     with FakeCluster(3) as cluster, quorate.connect(cluster.seeds, timeout_ms=10_000) as db:
         bucket = db.bucket("b")
 
@@ -89,7 +89,7 @@ def test_a_connection_that_the_node_closed_is_replaced_before_it_is_used() -> No
         node.close()
 
 
-def test_extra_data_after_a_reply_is_malformed() -> None:
+def test_extra_data_after_a_reply_is_treated_as_a_protocol_error() -> None:
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"+PONG\r\n+PONG\r\n" if arguments[0] == b"PING" else None
         assert (
@@ -99,7 +99,7 @@ def test_extra_data_after_a_reply_is_malformed() -> None:
 
 
 @pytest.mark.sources
-def test_an_endless_reply_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_reply_is_cut_off_at_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "REPLY_BYTES_MAX", 1_000)
     with FakeCluster(1) as cluster:
         cluster.nodes[0].script = lambda arguments: b"$9999\r\n" + b"x" * 2_000

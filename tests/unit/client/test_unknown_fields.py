@@ -96,17 +96,17 @@ def updated(kind, value, *siblings):
         (list[User], [{"userId": 1}], [User(userId=2)], [{"user_id": 2}]),
     ],
 )
-def test_an_unknown_field_stays_with_its_object(kind, stored, value, expected):
+def test_an_unknown_field_stays_with_its_object_after_an_update(kind, stored, value, expected):
     assert updated(kind, value, stored) == expected
 
 
-def test_the_members_of_a_set_keep_their_own_fields():
+def test_the_members_of_a_set_keep_their_unknown_fields():
     stored = [line(sku, gift=sku) for sku in "abcdefgh"]
     found = updated(set[Line], {Line(sku) for sku in "abcdefghi"}, stored)
     assert sorted(found, key=lambda one: one["sku"]) == [*stored, line("i")]
 
 
-def test_the_fields_of_all_siblings_are_kept():
+def test_the_unknown_fields_of_all_siblings_are_kept():
     assert updated(Line, Line("c"), line("a", x=1, y=2), line("b", y=2, z=3)) == line("c", x=1, y=2, z=3)
 
 

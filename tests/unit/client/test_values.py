@@ -63,7 +63,7 @@ def test_a_value_that_cannot_be_stored_is_refused_rather_than_changed(value: Any
         encode_value(value, None, None)
 
 
-def test_a_list_that_holds_itself_is_refused() -> None:
+def test_a_list_that_contains_itself_is_refused() -> None:
     endless: list[Any] = []
     endless.append(endless)
     with pytest.raises(CallerError):

@@ -82,13 +82,13 @@ def test_an_old_context_replaces_only_what_it_covered(seen, left):
     assert values(decode_record(encode_record(after))) == sorted([b"new", *[b"right", b"middle", b"left"][:left]])
 
 
-def test_a_new_context_is_not_renumbered():
+def test_a_new_context_is_not_renumbered_by_the_conversion():
     found = converted(THREE)
     assert values(put(found, decode_context(encode_context(context_of(found))))) == [b"new"]
     assert decode_context(encode_context(context_of(found))) == context_of(found)
 
 
-def test_a_writer_is_not_credited_with_old_siblings_that_it_has_not_seen():
+def test_a_converted_context_does_not_cover_old_siblings_that_its_writer_has_not_seen():
     seen = decode_context(context({A: 1}))
     first = put(converted(THREE), seen)
     second = put(first, context_after(first, seen.clock, first.siblings[-1], 0))
@@ -103,7 +103,7 @@ def test_converted_siblings_of_one_actor_get_different_actors():
         assert decode_register(body).siblings == found.siblings
 
 
-def test_lifetimes_and_tombstones_are_kept():
+def test_the_conversion_keeps_ttls_and_tombstones():
     found = converted(record({A: 1, B: 1}, sibling(A, 1, b"v", expiry_ms=77), sibling(B, 1, b"", TOMBSTONE)))
     assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
 
@@ -128,7 +128,7 @@ def test_the_cluster_file_and_the_store_give_the_same_first_ring(members):
     assert from_file == ring_of(members, copies=min(3, members))
 
 
-def test_the_converted_ring_never_changes():
+def test_the_converted_ring_is_byte_for_byte_stable_across_releases():
     """Nodes may be upgraded by different releases, and identify the ring by this digest."""
     value = ring_of(buckets={b"b": {"ttl": 5}})
     assert value.id.digest == 15906824671575166261
@@ -145,7 +145,7 @@ def test_the_converted_ring_never_changes():
         {"conflicts": "lww", "ttl": 9, "durability": "fsync", "strict": True},
     ],
 )
-def test_buckets_keep_their_properties(copies, changes):
+def test_the_conversion_keeps_bucket_properties(copies, changes):
     table = of_value(ring_of(buckets={b"b": changes}, copies=copies)).buckets
     defaults = {**format_1.DEFAULTS, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
     assert msgspec.to_builtins(table.properties(b"other")) == defaults
@@ -173,7 +173,7 @@ OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'
         (write_line(b"b", [Value(b'{"a": 1}', "application/json", 0)]), True),
     ],
 )
-def test_only_an_export_that_may_be_of_format_1_gets_the_ttl_of_the_bucket(other, has_lifetimes):
+def test_only_an_export_that_may_be_of_format_1_gets_the_bucket_ttl_on_import(other, has_lifetimes):
     rows = open_rows(Path("f"), io.BytesIO(OLD_LINE + other), None)
     assert rows.has_expiries() == has_lifetimes
     rows.bucket_ttl = not has_lifetimes

@@ -59,7 +59,7 @@ def test_overwrites_would_vanish_without_a_new_ring_version():
     assert values_after_overwrites(cluster) == {b"old"}
 
 
-def test_a_majority_of_replicas_serves_nothing_until_a_majority_of_members_runs():
+def test_a_migrated_bucket_serves_nothing_until_a_majority_of_members_runs():
     cluster = stopped(size=5)
     first, second, third = cluster.preference_list(KEYS[0])[0]
     boot(cluster, first, second)

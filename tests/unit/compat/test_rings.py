@@ -47,7 +47,7 @@ def common_ring(cluster):
     ("level", "digest"),
     [(1, 2355017131884849932), (2, 8664415355958668814), (8, 2355017131884849932)],
 )
-def test_the_migrated_ring_never_changes(level, digest):
+def test_the_migrated_ring_is_byte_for_byte_stable_across_releases(level, digest):
     """Members may be migrated by different versions, and identify the ring by this digest."""
     ring = {**format_1.plain_ring(version=4), "last_number": 3}
     buckets = {"copies": 3, "buckets": {b"locks": {"conflicts": "none"}}}
@@ -90,7 +90,7 @@ def test_a_member_that_missed_the_level_raise_sees_no_fork():
     assert common_ring(cluster).buckets.properties(b"b").ttl == 0
 
 
-def test_a_ring_that_a_majority_had_accepted_is_decided():
+def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
     cluster = MembershipCluster()
     base = ledger_of(cluster, 1).ring
     metadata = of_value(base)
@@ -174,7 +174,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
         ({"a": 3, "b": 1, "c": 3}, Stage.READ_NEW, [b"locks"]),
     ],
 )
-def test_a_plan_of_level_1_is_unsafe_only_if_reads_would_move_to_another_region(sizes, stage, misread):
+def test_a_level_1_plan_is_unsafe_only_if_reads_would_move_to_another_region(sizes, stage, misread):
     """The first region leaves. Level 1 then reads in the next large region, and later levels in the next one."""
     regions = [region for region, size in sizes.items() for _ in range(size)]
     members = [member(number, region) for number, region in enumerate(regions, 1)]

@@ -66,7 +66,7 @@ def test_racing_moves_leave_the_value_in_exactly_one_key(cluster: RedisCluster, 
 
 
 @pytest.mark.slow
-def test_racing_resets_count_each_increment_once(cluster: RedisCluster) -> None:
+def test_racing_renames_of_a_counter_move_each_increment_once(cluster: RedisCluster) -> None:
     for gap_ms in range(8):
         cluster.call(1, "DEL b:k b:x b:y; INCRBY b:k 5")
         replies = race(cluster, "RENAME b:k b:x", "INCR b:k", "GETSET b:k 0", "RENAME b:k b:y", gap_ms=gap_ms)
@@ -98,7 +98,7 @@ def test_a_rename_removes_only_what_it_has_read(
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("before", [REMOVE_SEEN, RELEASE])
-def test_a_move_that_stalls_loses_only_its_lock(cluster: RedisCluster, before: int) -> None:
+def test_a_stalled_move_loses_only_its_lock_and_no_data(cluster: RedisCluster, before: int) -> None:
     cluster.call(1, "SADD b:k m")
     meanwhile = f"wait {move_locks.HOLD_MS}; SMOVE b:new b:k m"
     assert str(reply_when_interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")

@@ -75,7 +75,7 @@ def test_the_reply_reports_the_true_outcome_whichever_request_fails(
     assert healthy > 0 and contents(client) != before
 
 
-def test_a_script_that_exceeds_its_limits_changes_nothing(monkeypatch) -> None:
+def test_a_script_that_exceeds_its_limits_changes_no_data(monkeypatch) -> None:
     monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LONG_SCRIPT_MS_MAX", 20)
     client = Clients().client()
     assert "too long" in client.call("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "a")
@@ -95,7 +95,7 @@ def database() -> tuple[Database, FakeStore, FakeClock]:
     return Database(store, clock, FakeScheduler(), lambda: 0.0), store, clock
 
 
-def test_a_session_checks_rights_whatever_its_front_end_has_done() -> None:
+def test_a_data_session_checks_rights_even_if_its_front_end_has_not() -> None:
     data, store, _ = database()
     results: list[Any] = []
     session = Session(data, Account("shop", User(write=("carts",))))
@@ -104,7 +104,7 @@ def test_a_session_checks_rights_whatever_its_front_end_has_done() -> None:
     assert [result.kind for result in results] == ["caller", "caller"] and not store.requests
 
 
-def test_each_request_gets_the_time_that_is_left() -> None:
+def test_each_request_of_a_command_gets_the_remaining_time() -> None:
     data, store, clock = database()
     session = Session(data, options=Options(timeout_ms=100))
     clock.monotonic += 30

@@ -29,7 +29,7 @@ def test_an_increment_that_a_partial_sum_cannot_hold_exactly_is_refused() -> Non
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("amounts", [(0.1, 0.2, 0.3), (1e17, -1e17, 1), (1e6, -1e6, 0.1, 0.2)])
 @pytest.mark.parametrize("members", [1, 200])
-def test_without_conflicts_a_score_is_the_same_alone_and_in_a_transaction(
+def test_a_score_in_a_conflicts_none_bucket_is_the_same_alone_and_in_a_transaction(
     amounts: tuple[float, ...], members: int
 ) -> None:
     cluster = RedisCluster("conflicts=none")

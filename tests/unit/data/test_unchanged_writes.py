@@ -32,7 +32,7 @@ def test_rewriting_the_same_value_renews_the_buckets_ttl(conflicts: str, before:
 
 
 @pytest.mark.parametrize("line", ["PFADD b:k a", "SETBIT b:k 3 1"])
-def test_without_a_ttl_an_unchanged_write_does_not_fail_a_watch(line: str) -> None:
+def test_rewriting_the_same_value_without_a_ttl_does_not_fail_a_watch(line: str) -> None:
     cluster = RedisCluster("conflicts=none")
     assert cluster.call(cluster.first, f"{line}; WATCH b:k; {line}; MULTI; EXISTS b:k; EXEC") == [1]
 

@@ -152,7 +152,7 @@ def test_a_replica_that_dies_during_delivery_gets_the_rest_after_its_return() ->
     assert same_everywhere(cluster, 100)
 
 
-def test_a_hint_that_grew_in_flight_is_kept_and_sent_again() -> None:
+def test_a_hint_that_was_updated_in_flight_is_kept_and_sent_again() -> None:
     cluster = with_hints(1)
     cluster.join(3)
     cluster.world.run(0.5)
@@ -242,7 +242,7 @@ def test_a_hint_that_its_replica_never_accepts_does_not_block_others() -> None:
 
 
 @pytest.mark.slow
-def test_large_hints_go_a_few_at_a_time() -> None:
+def test_large_hints_are_sent_a_few_at_a_time() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     value = b"v" * (HINTS_BYTES_IN_FLIGHT_MAX // 4)

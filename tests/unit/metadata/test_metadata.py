@@ -62,7 +62,7 @@ def test_a_value_that_does_not_match_its_envelope_is_refused() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x80", msgspec.msgpack.encode([1, 2]), b"\x91" * 100_000])
-def test_a_value_that_holds_no_metadata_is_refused(body: bytes) -> None:
+def test_a_ring_value_without_metadata_is_refused(body: bytes) -> None:
     with pytest.raises(PeerError, match="cannot read"):
         of_value(changed(to_value(steady(), 0), body=body))
 
@@ -95,7 +95,7 @@ def test_oversized_metadata_is_refused_before_it_is_proposed(monkeypatch: pytest
         to_value(found, 0)
 
 
-def test_the_largest_cluster_fits() -> None:
+def test_the_metadata_of_the_largest_cluster_fits_its_size_limit() -> None:
     """1,024 members and 16,384 partitions on both sides, and as many buckets as there may be."""
     members = [
         msgspec.structs.replace(member(number), name=f"node-{number}", peer_address=f"10.0.{number >> 8}.1:7600")

@@ -38,7 +38,7 @@ OLD, NEW, NEWER = hashed(), hashed("another password", 2), hashed("a third passw
         (b"default", False, False),
     ],
 )
-def test_a_right_covers_a_bucket_or_a_prefix(bucket: bytes, reads: bool, writes: bool) -> None:
+def test_a_right_can_cover_one_bucket_or_a_name_prefix(bucket: bytes, reads: bool, writes: bool) -> None:
     account = Account("shop", SHOP)
     for _ in range(2):  # The first answer is cached.
         assert (account.reads(bucket), account.writes(bucket)) == (reads, writes)
@@ -59,7 +59,7 @@ def test_the_cache_of_checked_buckets_is_bounded() -> None:
     assert max(map(len, account.readable)) < 100
 
 
-def test_a_password_changes_in_two_steps() -> None:
+def test_a_password_can_be_changed_in_two_steps_without_downtime() -> None:
     users = changed_users({}, "shop", UserChange(write=["carts*"]), OLD)
     users = changed_users(users, "shop", UserChange(), NEW)
     assert users["shop"].passwords == [OLD, NEW]

@@ -61,7 +61,7 @@ def test_the_common_prefix_of_its_workers_names_a_host() -> None:
     assert nodes_named([*everybody, same], "n1") == [same], "a node's own name comes first"
 
 
-def test_a_name_may_be_given_without_its_domain() -> None:
+def test_a_member_name_may_be_given_without_its_domain() -> None:
     """As `quorate status` shows it."""
     names = ["db-1.x.org", "db-10.x.org", "db-2.x.org", "db-2.y.org"]
     everybody = [msgspec.structs.replace(member(number), name=name) for number, name in enumerate(names, start=1)]
@@ -74,7 +74,7 @@ def test_a_name_may_be_given_without_its_domain() -> None:
         nodes_named(everybody, "db-2")
 
 
-def test_members_on_different_hosts_are_never_mistaken_for_workers_of_one() -> None:
+def test_members_on_different_hosts_are_never_mistaken_for_workers_of_one_host() -> None:
     strangers = [worker(1, "10.0.0", 1), msgspec.structs.replace(worker(2, "10.0.0", 2), host="elsewhere")]
     with pytest.raises(CallerError, match=r"10\.0\.0\.1, 10\.0\.0\.2 are on different hosts"):
         nodes_named(strangers, "10.0.0")
@@ -90,7 +90,7 @@ def test_hosts_are_told_apart_from_nodes_that_share_a_machine() -> None:
     ]  # fmt: skip
 
 
-def test_replicas_lie_on_different_hosts_whatever_workers_those_have() -> None:
+def test_replicas_are_on_different_hosts_however_many_workers_each_has() -> None:
     for each in (1, 2, 4):
         ring = staged(create_ring("c" * 32, workers_of(3, each), 128))
         assert hosts_of(ring) == {3}

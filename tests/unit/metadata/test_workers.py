@@ -23,7 +23,7 @@ def names(cluster: MembershipCluster) -> list[str]:
 
 
 @pytest.mark.extended
-def test_all_workers_join_by_one_plan_and_leave_by_one() -> None:
+def test_all_workers_of_a_host_join_in_one_plan_and_leave_in_one_plan() -> None:
     cluster = with_waiting_host("n9", 5, 4)
     before = cluster.ring_now().version
     plan = cluster.plan(1, MembershipChange("join", "n9"))
@@ -69,7 +69,7 @@ def test_two_candidates_of_one_name_are_told_apart_by_their_ids() -> None:
 
 
 @pytest.mark.extended
-def test_members_that_are_lost_are_named_by_their_host() -> None:
+def test_lost_workers_can_be_named_by_their_host() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     cluster.begin(1, MembershipChange("join", "n9"))
     cluster.check_all()

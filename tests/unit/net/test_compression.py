@@ -23,7 +23,7 @@ def test_compressible_frames_are_compressed_and_restored() -> None:
     assert decompress(memoryview(small)) == body
 
 
-def test_no_list_of_messages_is_mistaken_for_a_compressed_one() -> None:
+def test_a_plain_message_list_is_never_mistaken_for_a_compressed_frame() -> None:
     for count in (0, 1, 15, 16, 70_000):
         assert encode_messages([Probe(1)] * count)[0] != COMPRESSED
     with pytest.raises(PeerError):

@@ -73,7 +73,7 @@ def _frame_ends(bodies: list[bytes]) -> list[int]:
 
 
 @pytest.mark.parametrize("length", [0, 8, 101, 4096, 2**31, 2**32 - 1])
-def test_a_bad_length_is_refused_at_its_fourth_byte(length: int) -> None:
+def test_an_invalid_frame_length_is_refused_as_soon_as_it_is_read(length: int) -> None:
     """The length is checked before any of the bytes that it announces have arrived."""
     reader = FrameReader(100)
     assert read_all(reader, length.to_bytes(4, "big")[:3]) == []
@@ -81,7 +81,7 @@ def test_a_bad_length_is_refused_at_its_fourth_byte(length: int) -> None:
         read_all(reader, length.to_bytes(4, "big")[3:])
 
 
-def test_the_limit_counts_the_bytes_after_the_length() -> None:
+def test_the_frame_size_limit_counts_the_bytes_after_the_length_field() -> None:
     assert read_all(FrameReader(100), frame(b"x" * 92)) == [(1.0, b"x" * 92)]
     with pytest.raises(PeerError, match="declares 101 bytes"):
         read_all(FrameReader(100), frame(b"x" * 93))
@@ -154,7 +154,7 @@ def test_a_large_frame_is_not_copied_again_and_again() -> None:
 # Age.
 
 
-def test_the_fastest_frame_has_age_zero_and_others_the_time_that_they_waited() -> None:
+def test_the_fastest_frame_has_age_zero_and_others_have_their_extra_delay() -> None:
     age = FrameAge()
     assert age.of(100.0, 5100.0) == 0.0
     assert age.of(200.0, 5230.0) == pytest.approx(30.0, abs=0.2)

@@ -170,7 +170,7 @@ def test_a_member_number_below_the_nodes_own_but_above_all_others_is_refused_as_
     assert who == "acceptor" and error.code == RefusalCode.UNKNOWN_MEMBER
 
 
-def test_a_newcomer_has_to_prove_the_secret() -> None:
+def test_a_joining_node_has_to_prove_the_cluster_secret() -> None:
     who, error, _ = refusal(dialer(identity=make_identity(5), secret=b"wrong"), acceptor())
     assert who == "acceptor" and error.code == RefusalCode.WRONG_SECRET
 
@@ -196,7 +196,7 @@ def test_a_connection_to_ourselves_is_refused() -> None:
     assert who == "acceptor" and error.code == told.code == RefusalCode.SELF
 
 
-def test_another_member_than_the_one_dialled_is_refused_by_the_dialer() -> None:
+def test_the_dialer_refuses_a_member_other_than_the_one_that_it_dialled() -> None:
     who, error, _ = refusal(dialer(expected=3), acceptor())
     assert who == "dialer" and error.code == RefusalCode.WRONG_IDENTITY
     assert "the address of member 3" in error.reason and "member 1" in error.reason
@@ -219,7 +219,7 @@ def test_an_acceptor_that_skips_the_proof_is_refused_by_the_dialer() -> None:
 
 
 @pytest.mark.parametrize("mac", [b"", b"\0" * 31, b"\0" * 33])
-def test_a_proof_of_any_length_is_checked(mac: bytes) -> None:
+def test_a_handshake_proof_of_any_length_is_checked_safely(mac: bytes) -> None:
     theirs = acceptor()
     theirs.receive(dialer().start() or b"")
     with pytest.raises(HandshakeRefused):
@@ -288,7 +288,7 @@ def test_a_peer_below_the_lowest_level_is_refused_unless_it_merely_missed_the_la
         assert admits_lower_levels or told.reason.endswith(UPGRADE_ADVICE)
 
 
-def test_a_hello_of_a_later_version_may_have_more_fields() -> None:
+def test_a_hello_from_a_later_version_may_have_more_fields() -> None:
     hello = msgspec.msgpack.decode(dialer().start() or b"")
     assert acceptor().receive(encode([*hello, "new", {"field": 1}])) is not None
 
@@ -386,7 +386,7 @@ def test_a_second_hello_is_refused() -> None:
         theirs.receive(hello)
 
 
-def test_a_welcome_does_not_replace_the_proof() -> None:
+def test_a_welcome_message_does_not_replace_the_handshake_proof() -> None:
     theirs = acceptor()
     theirs.receive(dialer().start() or b"")
     with pytest.raises(HandshakeRefused, match="waiting for a Proof"):
@@ -437,7 +437,7 @@ def test_a_member_that_has_missed_a_rotation_gets_advice() -> None:
         assert "no common secret" in told.reason and "--cluster FILE" in told.reason
 
 
-def test_a_removal_is_proven_by_whichever_key_both_have() -> None:
+def test_a_removal_can_be_proven_with_any_key_that_both_sides_have() -> None:
     ours = Handshake(Role.DIALER, make_identity(2), credentials(b"old"), MEMBERS, nonce(7), 1)
     theirs = Handshake(
         Role.ACCEPTOR, make_identity(1), credentials(b"old", b"new"), REMAINING, nonce(9), None, DEPARTED

@@ -27,7 +27,7 @@ def test_a_put_is_read_back_through_every_node() -> None:
         assert cluster.values(node, b"k") == [b"v"]
 
 
-def test_two_writers_with_one_context_make_siblings_and_a_third_resolves_them() -> None:
+def test_two_writers_with_one_context_create_siblings_and_a_third_write_resolves_them() -> None:
     cluster = SmallCluster()
     first = cluster.put(1, b"k", b"0")
     assert isinstance(first, PutResult)
@@ -165,7 +165,7 @@ def test_read_repair_brings_a_replica_up_to_date() -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_an_outdated_coordinator_answers_with_what_a_quorum_holds() -> None:
+def test_an_outdated_coordinator_answers_with_the_value_that_a_quorum_holds() -> None:
     cluster = SmallCluster()
     first = cluster.put(1, b"k", b"old")
     assert isinstance(first, PutResult)
@@ -175,7 +175,7 @@ def test_an_outdated_coordinator_answers_with_what_a_quorum_holds() -> None:
     assert cluster.values(3, b"k") == [b"new"]
 
 
-def test_a_node_that_holds_no_replica_forwards_once() -> None:
+def test_a_node_that_holds_no_replica_forwards_a_request_once() -> None:
     cluster = SmallCluster(size=5)
     key = b"k"
     where = cluster.call(lambda reply: cluster.nodes[1].where(b"b", key, reply))
@@ -295,7 +295,7 @@ def test_a_damaged_record_is_never_returned_and_is_repaired() -> None:
     assert len(set(cluster.bodies(b"k"))) == 1
 
 
-def test_a_synced_bucket_acknowledges_only_after_the_disk_did() -> None:
+def test_a_bucket_with_fsync_durability_acknowledges_only_after_the_disk_sync() -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"durability": "fsync", "w": "3"}, reply))
     cluster.world.run(100)
@@ -438,7 +438,7 @@ def test_forty_writers_without_contexts_hit_the_sibling_limit_with_a_clear_error
     assert "siblings" in results[100].message
 
 
-def test_a_merely_suspected_peer_is_not_listed_as_missing() -> None:
+def test_a_peer_that_is_merely_suspected_is_not_listed_as_missing() -> None:
     """A suspicion ends without any change of connections, so no event would announce that the peer is back."""
     cluster = SmallCluster()
     node = cluster.nodes[1]
@@ -453,7 +453,7 @@ def test_a_merely_suspected_peer_is_not_listed_as_missing() -> None:
 
 
 @pytest.mark.sources
-def test_running_expired_requests_is_caught() -> None:
+def test_a_node_that_runs_expired_requests_is_caught() -> None:
     with caught("expired-requests-are-done"):
         test_expired_requests_are_dropped_and_reported_as_not_done()
 

@@ -30,7 +30,7 @@ def test_requests_above_the_limit_are_shed_before_any_work_with_a_retry_time() -
 
 
 @pytest.mark.slow
-def test_the_limit_of_a_slow_node_shrinks_and_grows_back() -> None:
+def test_the_admission_limit_of_a_slow_node_shrinks_and_grows_back() -> None:
     cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=1_000))
     concurrency = cluster.nodes[1].load.concurrency
     cluster.delay_ms = {2: 130, 3: 130}

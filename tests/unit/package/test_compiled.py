@@ -28,7 +28,7 @@ def declarations(file: str) -> list[ast.AST]:
 
 
 @pytest.mark.extended
-def test_compiled_modules_have_no_structs() -> None:
+def test_compiled_modules_define_no_msgspec_structs() -> None:
     """mypyc drops what the class line says besides its bases: a struct would be encoded another way, silently."""
     classes = [node for file in MODULES for node in declarations(file) if isinstance(node, ast.ClassDef)]
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
@@ -47,7 +47,7 @@ def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
     assert packages == set(ast.literal_eval(listed)), "correct TYPED_IMPORTS in tools/build_backend.py"
 
 
-def test_modules_with_the_same_last_name_start_from_different_extensions() -> None:
+def test_modules_with_the_same_base_name_load_from_different_extensions() -> None:
     symbols = {(extension, name.rpartition(".")[2]) for name, extension in _compiled.ENTRY_POINTS.items()}
     assert len(symbols) == len(MODULES)
 

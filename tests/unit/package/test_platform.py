@@ -77,7 +77,7 @@ def test_a_closed_connection_is_distinguished_from_an_open_one(removed: str, mon
             assert peer_closed(served.fileno())
 
 
-def test_keep_alive_uses_the_names_of_macos_and_survives_a_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tcp_keep_alive_uses_the_macos_option_names_and_survives_a_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     options = {}
 
     class Reset:

@@ -33,7 +33,7 @@ def keys_in(chunks):
     return [copy.key for chunk in chunks for copy in chunk.copies]
 
 
-def test_bounded_chunks_have_each_record_once_in_order_including_queued_ones():
+def test_streamed_chunks_are_bounded_and_contain_each_record_once_and_in_order():
     keys = names(2 * CHUNK_RECORDS + 1)
     cluster, streamer, everything = node_with(keys)
     chunks, ended = consume(cluster, streamer.records([everything]))
@@ -57,13 +57,13 @@ def test_a_damaged_record_is_reported_and_does_not_count_as_a_copy():
     assert cluster.nodes[1].storage.trees.counts_as_absent(stored_key(cluster, b"bad"))
 
 
-def test_a_stopped_scan_reads_no_more_and_does_not_end():
+def test_a_stopped_scan_reads_no_more_and_does_not_report_completion():
     cluster, streamer, everything = node_with(names(CHUNK_RECORDS + 1))
     chunks, ended = consume(cluster, streamer.records([everything]), lambda chunk: cluster.nodes[1].ports.tasks.stop())
     assert len(chunks) == 1 and not ended
 
 
-def test_a_copy_is_removed_only_if_it_is_unchanged():
+def test_a_transferred_copy_is_removed_only_if_it_is_unchanged():
     cluster, streamer, everything = node_with([b"same", b"changed"])
     chunks, _ = consume(cluster, streamer.records([everything]))
     plant(cluster, 1, b"changed", record_of(b"newer", counter=2))

@@ -98,7 +98,7 @@ def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts
 
 
 @pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (8, 86_400), (1, 600)])
-def test_compose_repeats_a_failed_backup_sooner(code: int, pause_s: int) -> None:
+def test_the_compose_file_retries_a_failed_backup_sooner(code: int, pause_s: int) -> None:
     (script,) = yaml.safe_load(COMPOSE.read_text())["services"]["backup"]["command"]
     stand_ins = f'quorate() {{ echo "$@"; return {code}; }}; sleep() {{ echo "$@"; exit; }}\n'
     done = run("sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="s3://bucket/x", BACKUP_KEEP="7")
@@ -110,7 +110,7 @@ def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_compose_accepts_its_file() -> None:
+def test_docker_compose_accepts_the_compose_file() -> None:
     engines = [engine for engine in ENGINES if shutil.which(engine[0]) and not run(*engine, "version").returncode]
     if not engines:
         pytest.skip("docker compose is not installed")

@@ -66,7 +66,7 @@ def test_links_have_existing_targets(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_commands_and_their_options_exist(page: Path) -> None:
+def test_the_commands_and_options_that_the_documents_name_exist(page: Path) -> None:
     """Covers programs, transcripts and sentences, where arguments may be missing or be placeholders."""
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     named = re.findall(r"^ *(?:\$ )?quorate ([^|;<>&#\n]+)", text, re.MULTILINE)
@@ -88,7 +88,7 @@ def test_commands_and_their_options_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_source_files_are_where_the_page_says(page: Path) -> None:
+def test_the_source_files_that_the_documents_name_exist(page: Path) -> None:
     roots = [ROOT / "src" / "quorate", ROOT / "src" / "quorate_testing", ROOT, page.parent]
     named = re.findall(r"`(\w[\w/*]*\.(?:py|md))`", text_of(page))
     assert [name for name in named if "/" in name and not any(any(root.glob(name)) for root in roots)] == []

@@ -35,7 +35,7 @@ def test_no_module_or_folder_exceeds_the_size_limit() -> None:
     assert {folder: count for folder, count in folders.items() if count > FILES_MAX} == {}
 
 
-def test_front_ends_leave_changes_to_the_data_layer() -> None:
+def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
     """What a command writes is decided in `data/`, so that it is the same for every protocol."""
     for file in source_files("src/quorate/api"):
         for node in ast.walk(file.tree()):

@@ -38,7 +38,7 @@ def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: P
     assert tomllib.loads(file.read_text()).keys() == {*NodeConfiguration.__struct_fields__} - only_flags
 
 
-def test_the_configurations_shown_are_accepted(tmp_path: Path) -> None:
+def test_the_configurations_in_the_manual_are_accepted(tmp_path: Path) -> None:
     pages = "".join(page.read_text(encoding="utf-8") for page in OPERATE.glob("*.md")) + configuration.page()
     examples = re.findall(r"^```toml\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
     assert examples

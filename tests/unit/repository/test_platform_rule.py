@@ -73,7 +73,7 @@ def test_only_the_platform_module_depends_on_the_system() -> None:
         "host = '127.0.0.2'",
     ],
 )
-def test_a_call_that_is_not_portable_is_found(text: str) -> None:
+def test_a_call_that_is_not_portable_is_detected(text: str) -> None:
     assert len(violations(SourceFile("src/quorate/server/x.py", text))) == 1
 
 

@@ -36,6 +36,6 @@ def test_tests_that_need_a_program_that_ci_does_not_install_are_skipped_in_ci() 
     assert outcome("etcd") == "Skipped"
 
 
-def test_a_program_is_found_under_another_name(tmp_path: Path) -> None:
+def test_an_external_program_is_found_under_its_alternative_name(tmp_path: Path) -> None:
     (tmp_path / "redis-check-rdb").touch(mode=0o755)
     assert outcome("redis-server") == "Ran"

@@ -13,7 +13,7 @@ from tests.documents import DOCS
 from tests.foreign.software import SOFTWARE
 
 
-def test_the_described_commands_exist() -> None:
+def test_the_redis_commands_that_the_manual_describes_exist() -> None:
     assert {name.encode() for name in SYNTAX} <= ALL_COMMANDS.keys()
 
 
@@ -32,7 +32,7 @@ def test_the_documented_command_syntax_lists_every_option(name: str, options: di
     assert {option.encode() for option in re.findall(r"\[([A-Z]+)", arguments)} == set(options)
 
 
-def test_the_tested_software_is_listed_with_what_fails() -> None:
+def test_the_manual_lists_the_tested_libraries_with_their_failing_features() -> None:
     lines = (DOCS / "build" / "redis-libraries.md").read_text(encoding="utf-8").splitlines()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.startswith("|")]
     assert {title: bool(fails) for title, _, fails in rows[2:]} == {

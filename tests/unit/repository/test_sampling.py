@@ -28,11 +28,11 @@ def test_a_seed_repeats_its_sample():
     assert all(sample(seed) == sample(seed) and len(sample(seed)) == 2 for seed in range(10))
 
 
-def test_every_case_is_in_some_sample():
+def test_every_test_case_appears_in_some_sample():
     assert set().union(*map(sample, range(100))) == set(range(len(CASES)))
 
 
-def test_the_seed_comes_from_the_sources_and_reaches_the_workers(monkeypatch):
+def test_the_sample_seed_comes_from_the_sources_and_reaches_the_workers(monkeypatch):
     monkeypatch.delenv(SEED_VARIABLE)
     assert pin_sample_seed() == str(seed_of_the_sources()) == os.environ[SEED_VARIABLE]
 

@@ -68,7 +68,7 @@ def test_choice_values_are_case_insensitive(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["join", "peers"])
-def test_other_nodes_may_be_listed_in_the_file_and_on_the_command_line(tmp_path: Path, name: str) -> None:
+def test_peers_can_be_listed_in_the_config_file_and_on_the_command_line(tmp_path: Path, name: str) -> None:
     path = write(tmp_path / "n.toml", f'{name} = "10.0.0.1:7601"\n')
     both = ["10.0.0.1:7601", "10.0.0.2:7601"]
     assert getattr(load_configuration(path, {}), name) == both[:1]
@@ -90,12 +90,12 @@ def test_the_secret_may_come_from_the_environment(tmp_path: Path, monkeypatch: p
     assert [settings.secret for settings in seen] == ["from the file, long", "from outside, long"]
 
 
-def test_a_missing_file_is_named(tmp_path: Path) -> None:
+def test_a_missing_config_file_is_named_in_the_error(tmp_path: Path) -> None:
     with pytest.raises(StartupError, match=r"cannot read configuration .*absent.toml: no such file"):
         load_configuration(tmp_path / "absent.toml", {})
 
 
-def test_addresses_are_parsed() -> None:
+def test_listen_addresses_are_parsed_from_the_configuration() -> None:
     assert parse_address("127.0.0.1:7401") == ("127.0.0.1", 7401)
     assert parse_address("[::1]:7401") == ("::1", 7401)
     for text in ("", ":1", "host", "host:", "host:x", "host:0", "host:-1", "host:²"):
@@ -123,7 +123,7 @@ def test_a_wildcard_address_is_not_advertised() -> None:
     assert check_advertised("10.0.0.1:7401", "", "client") == "10.0.0.1:7401"
 
 
-def test_secrets_are_hexadecimal_or_text() -> None:
+def test_a_secret_can_be_hexadecimal_or_text() -> None:
     assert decode_secret("00" * 16) == bytes(16)
     assert decode_secret("correct horse battery") == b"correct horse battery"
     assert decode_secret("") == b""

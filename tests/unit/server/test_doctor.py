@@ -37,14 +37,14 @@ def finding(configuration: NodeConfiguration, check: str) -> Finding:
     return found
 
 
-def test_a_disk_that_cannot_be_written_is_a_problem(tmp_path: Path) -> None:
+def test_the_doctor_reports_a_disk_that_cannot_be_written(tmp_path: Path) -> None:
     assert check_disk(tmp_path / "not" / "there yet").state != "problem"
     assert list(tmp_path.iterdir()) == []
     found = check_disk(Path("/proc/quorate"))
     assert found.state == "problem" and "/proc" in found.text
 
 
-def test_a_file_system_in_memory_gets_a_warning() -> None:
+def test_the_doctor_warns_about_a_file_system_in_memory() -> None:
     assert "on tmpfs" in check_disk(Path("/dev/shm/quorate-doctor")).text
 
 
@@ -54,7 +54,7 @@ def test_the_doctor_checks_that_the_caches_fit_in_memory() -> None:
     assert check_memory(24 * MIB, 10**6).state == "warning"
 
 
-def test_a_name_that_resolves_only_to_loopback_is_a_problem() -> None:
+def test_the_doctor_reports_a_name_that_resolves_only_to_loopback() -> None:
     assert check_names(LISTEN, LISTEN, [OTHER], resolved("10.0.0.4")).state == "ok"
     found = check_names(LISTEN, LISTEN, [OTHER], resolved("127.0.1.1"))
     assert found.state == "problem" and "127.0.1.1" in found.text
@@ -83,13 +83,13 @@ def test_a_name_server_that_does_not_answer_costs_a_bounded_time(monkeypatch: py
     answer.set()
 
 
-def test_names_that_cannot_be_resolved_are_listed() -> None:
+def test_the_doctor_lists_names_that_cannot_be_resolved() -> None:
     found = check_names(LISTEN, LISTEN, [OTHER, "n2:7601", "n3:7601", "n5:7601"], {})
     assert found.state == "problem"
     assert found.text.startswith("cannot resolve n1, n2, n3 and 2 more.")
 
 
-def test_silent_peers_are_named() -> None:
+def test_the_doctor_names_silent_peers() -> None:
     up, down = Peer("n1:7601", "", "c"), Peer("n2:7601", "connection refused")
     assert check_peers([up], "c").state == "ok"
     assert check_peers([up, down], "c").state == "warning"
@@ -98,7 +98,7 @@ def test_silent_peers_are_named() -> None:
     assert "n2:7601 (connection refused)" in check_peers([up, down], "c").text
 
 
-def test_a_peer_of_another_cluster_is_a_problem() -> None:
+def test_the_doctor_reports_a_peer_of_another_cluster() -> None:
     assert check_peers([Peer("n1:7601", "", "other")], "").state == "ok"
     assert check_peers([Peer("n1:7601", "", "other")], "ours").state == "problem"
     assert check_peers([Peer("n1:7601", ""), Peer("n2:7601", "", "other")], "").state == "ok", "n1 is no member yet"
@@ -109,12 +109,12 @@ def test_a_peer_of_another_cluster_is_a_problem() -> None:
     ("offset_ms", "state", "text"),
     [(70_000, "problem", "70.0 s behind n2:7601"), (-2_000, "warning", "2.0 s ahead of n2:7601")],
 )
-def test_clocks_are_compared_with_those_of_the_peers(offset_ms: float, state: str, text: str) -> None:
+def test_the_doctor_compares_the_clock_with_those_of_the_peers(offset_ms: float, state: str, text: str) -> None:
     found = check_clock([Peer("n1:7601", "", "c", 3), Peer("n2:7601", "", "c", offset_ms)], 60_000)
     assert found.state == state and text in found.text
 
 
-def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+def test_the_doctor_names_a_port_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         configuration = NodeConfiguration(data=str(tmp_path / "n1"), client_listen=address)
@@ -122,7 +122,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     assert found.state == "problem" and address in found.text
 
 
-def test_certificates_are_checked(tmp_path: Path) -> None:
+def test_the_doctor_checks_the_certificates(tmp_path: Path) -> None:
     authority, path = Authority(tmp_path / "ca.pem"), tmp_path / "n1.pem"
     configuration = NodeConfiguration(data=str(tmp_path / "n1"), tls_certificate=str(path))
     assert finding(configuration, "certificate").state == "problem"
@@ -137,7 +137,7 @@ def test_certificates_are_checked(tmp_path: Path) -> None:
         assert (found.state, text in found.text) == (state, True), found
 
 
-def test_settings_that_a_start_would_refuse_are_a_problem(tmp_path: Path) -> None:
+def test_the_doctor_reports_settings_that_a_start_would_refuse(tmp_path: Path) -> None:
     found = finding(NodeConfiguration(data=str(tmp_path)), "node")
     assert found.state == "problem" and "check that its volume is mounted" in found.text
     assert finding(NodeConfiguration(data=str(tmp_path), new_cluster=True), "node").state == "ok"

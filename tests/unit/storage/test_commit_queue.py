@@ -49,7 +49,7 @@ def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -
     assert bench.engine.get(Space.DATA, b"b") == b"vb"
 
 
-def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_in_progress() -> None:
+def test_a_sync_is_requested_from_the_engine_even_while_another_is_in_progress() -> None:
     """The engine combines the syncs that are requested meanwhile, without waiting for the loop to ask again."""
     bench = QueueFixture()
     held: list[Callable[[StorageError | None], None]] = []
@@ -71,7 +71,7 @@ def test_the_engine_is_asked_for_a_sync_whether_or_not_one_is_in_progress() -> N
 
 
 @pytest.mark.parametrize("error", [None, StorageError("Input/output error")], ids=["it goes on", "it fails"])
-def test_a_disk_that_hangs_is_asked_for_a_bounded_number_of_syncs(error: StorageError | None) -> None:
+def test_a_hanging_disk_gets_a_bounded_number_of_sync_requests(error: StorageError | None) -> None:
     """The engine reports a broken disk after too many pending syncs, which would fence a node whose disk only
     paused."""
     bench = QueueFixture()

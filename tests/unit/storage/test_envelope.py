@@ -91,7 +91,7 @@ def test_arbitrary_damage_to_a_record_is_detected(key: bytes, marker: int, body:
 
 @examples(30)
 @given(keys, keys, markers, bodies)
-def test_a_record_under_the_wrong_key_is_noticed(key: bytes, other: bytes, marker: int, body: bytes) -> None:
+def test_a_record_stored_under_the_wrong_key_is_detected(key: bytes, other: bytes, marker: int, body: bytes) -> None:
     if key != other:
         with pytest.raises(DamagedRecord):
             unpack(other, pack(digest_of(key, body), marker, body))

@@ -55,7 +55,7 @@ def test_the_cache_acts_like_a_lossy_dictionary_and_stays_within_its_limit(
         assert not cache._old.keys() & cache._young.keys()
 
 
-def test_no_put_evicts_more_than_it_needs() -> None:
+def test_a_cache_insert_evicts_no_more_than_it_needs() -> None:
     """Evicting a whole generation at once would stall all requests for tens of milliseconds."""
     cache = RecordCache(1_000_000)
     most = held = 0

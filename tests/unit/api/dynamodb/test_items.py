@@ -92,7 +92,7 @@ def test_an_update_expression_reads_the_item_as_it_was_before_the_update(
     assert reply["Attributes"] == stored(table) == item(pk="k", **BEFORE | changed)
 
 
-def test_updated_values_and_projections_show_only_their_paths(table: TableCluster) -> None:
+def test_update_results_and_projections_contain_only_the_requested_paths(table: TableCluster) -> None:
     assert stored(table, ProjectionExpression="l[2], l[0], m.a.x, s") == item(l=[1, 3], s="apple")
     update = {"UpdateExpression": "SET m.a.b = :a DELETE ss :b", **values(a=2, b={"x", "y"})}
     old = table.ask("UpdateItem", Key=KEY, ReturnValues="UPDATED_OLD", **update)
@@ -167,7 +167,7 @@ def test_an_item_and_its_entry_in_a_local_index_share_the_size_limit() -> None:
         cluster.ask("UpdateItem", Key=key, UpdateExpression="SET r = sk")
 
 
-def test_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
+def test_consumed_capacity_follows_the_larger_of_the_old_and_new_item(shared: TableCluster) -> None:
     def units(operation: str, **request: Any) -> float:
         return shared.ask(operation, ReturnConsumedCapacity="TOTAL", **request)["ConsumedCapacity"]["CapacityUnits"]
 

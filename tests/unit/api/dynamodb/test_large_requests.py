@@ -69,14 +69,14 @@ def test_an_oversized_item_is_refused_as_soon_as_its_size_shows(shared, monkeypa
         shared.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": oversized}}]})
 
 
-def test_a_request_has_a_limited_number_of_elements(shared):
+def test_a_request_may_contain_only_a_limited_number_of_values(shared):
     names = [str(number) for number in range(limits.REQUEST_ELEMENTS_MAX + 1)]
     with pytest.raises(Refused, match="at most"):
         shared.ask("GetItem", Key=item(pk="k"), AttributesToGet=names)
 
 
 @pytest.mark.parametrize("operation", ["BatchGetItem", "TransactGetItems"])
-def test_other_requests_run_between_large_items(shared, monkeypatch, operation):
+def test_other_requests_run_while_large_items_are_processed(shared, monkeypatch, operation):
     keys, events, decode = [item(pk=f"large{number}") for number in range(3)], [], items.decoded
     for key in keys:
         shared.ask("PutItem", Item=key | item(a="x" * limits.LONG_JSON_BYTES))

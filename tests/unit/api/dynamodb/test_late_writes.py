@@ -215,7 +215,7 @@ def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, mo
     assert sorted(read) == list(range(40))
 
 
-def test_a_retried_delete_of_an_item_that_never_existed_has_no_record(filled: TableCluster) -> None:
+def test_a_retried_delete_of_an_item_that_never_existed_adds_no_stream_record(filled: TableCluster) -> None:
     arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
     for node in (1, 2):
         assert done(filled, "delete", "absent", node, is_retry=node > 1).status == 200
@@ -252,7 +252,7 @@ def test_an_earlier_stream_record_of_the_same_item_does_not_hide_a_late_write(fi
     assert (table_at(filled, 2)["0"], len(filled.records(arn))) == (item(pk="0", n=1), 2)
 
 
-def test_a_stalled_write_is_in_a_new_index_and_a_new_feed(filled: TableCluster) -> None:
+def test_a_stalled_write_appears_in_a_newly_added_index_and_feed(filled: TableCluster) -> None:
     resume = stall(filled, "put")
     kinds = [{"AttributeName": "n", "AttributeType": "N"}]
     filled.ask(
@@ -271,7 +271,7 @@ def test_a_stalled_write_is_in_a_new_index_and_a_new_feed(filled: TableCluster) 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("has_stream", [False, True])
 @pytest.mark.parametrize("lost_node", [1, 2])
-def test_a_write_that_nodes_repeat_does_not_fail_its_own_condition(
+def test_a_write_that_nodes_retry_internally_does_not_fail_its_own_condition(
     filled: TableCluster, has_stream: bool, lost_node: int
 ) -> None:
     if has_stream:

@@ -51,7 +51,7 @@ def forget_indexes(cluster: TableCluster) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("declared", [True, False])
 @pytest.mark.parametrize("kind", SORT_KEYS)
-def test_a_query_equals_a_sorted_filtered_list(kind: str, declared: bool) -> None:
+def test_a_query_returns_the_same_items_as_a_sorted_filtered_list(kind: str, declared: bool) -> None:
     cluster, chance, order = TableCluster(1), random.Random(kind), ORDER[kind]
     cluster.create({"pk": "S", "sk": kind, "g": "S", "r": kind}, **INDEXES)
     items = [
@@ -204,7 +204,7 @@ def large() -> TableCluster:
     return cluster
 
 
-def test_a_page_ends_at_a_megabyte_before_its_filter(large: TableCluster) -> None:
+def test_a_page_is_limited_to_a_megabyte_before_its_filter_is_applied(large: TableCluster) -> None:
     pages = large.pages("Scan", FilterExpression="r = :a", Select="COUNT", **values(a=-4))
     assert [(page["ScannedCount"], page["Count"]) for page in pages] == [(4, 0), (1, 1)]
 

@@ -109,7 +109,7 @@ def test_errors_have_the_messages_of_dynamodb_that_programs_match(
         indexed.ask(operation, **sent)
 
 
-def test_a_difference_of_tiny_numbers_may_be_zero(indexed: TableCluster) -> None:
+def test_subtracting_tiny_numbers_may_give_zero(indexed: TableCluster) -> None:
     tiny = {"ExpressionAttributeValues": {":v": {"N": "1.5e-130"}}}
     reply = indexed.ask("UpdateItem", **KEY, UpdateExpression="SET n = :v - :v", ReturnValues="UPDATED_NEW", **tiny)
     assert reply["Attributes"] == item(n=0)

@@ -100,7 +100,7 @@ def test_a_retry_at_another_node_changes_nothing(expression: str, given: Documen
     assert (client.ask("x", 2), cluster.items()) == (200, once)
 
 
-def test_a_retry_is_refused_if_its_receipt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_is_refused_if_the_record_of_its_first_attempt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
     monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 300)
     client = Client(TableCluster(1))
@@ -252,7 +252,7 @@ def test_a_retry_that_deletes_a_recreated_table_is_caught(cluster):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("size", "down"), [(3, 2), (3, 3), (5, 2)])
-def test_creating_a_table_needs_no_retry_with_a_node_down(size, down):
+def test_a_table_can_be_created_without_a_retry_while_a_node_is_down(size, down):
     cluster = TableCluster(size)
     cluster.world.run(3_000)
     cluster.kill(down)

@@ -88,7 +88,7 @@ def test_a_select_reads_only_the_keys_that_it_names(filled: TableCluster) -> Non
     assert "NextToken" not in filled.ask("ExecuteStatement", **entry(statement), Limit=3)
 
 
-def test_nested_paths_are_returned_under_their_last_names(filled: TableCluster) -> None:
+def test_nested_paths_are_returned_under_their_last_path_element(filled: TableCluster) -> None:
     assert run(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {ONE}") == [{"l[0]": value(1), "x": value("deep")}]
 
 
@@ -156,7 +156,7 @@ def test_literals_and_parameters_give_every_type(table: TableCluster) -> None:
     assert table.ask("GetItem", Key=item(pk="?", sk=1))["Item"] == stored
 
 
-def test_an_update_returns_what_is_asked_for(table: TableCluster) -> None:
+def test_an_update_statement_returns_the_requested_values(table: TableCluster) -> None:
     def update(changes: str, returning: str) -> list[Document]:
         return run(table, f"UPDATE things {changes} {ONE} {returning and f'RETURNING {returning} *'}")
 
@@ -167,7 +167,7 @@ def test_an_update_returns_what_is_asked_for(table: TableCluster) -> None:
     assert update("SET n = 0", "ALL NEW") == run(table, f"DELETE FROM things {ONE} RETURNING ALL OLD *") == final
 
 
-def test_writes_depend_on_whether_the_item_exists(table: TableCluster) -> None:
+def test_insert_update_and_delete_statements_check_whether_the_item_exists(table: TableCluster) -> None:
     before, absent = table.items(), "WHERE pk = 'absent' AND sk = 0"
     for statement, error in [
         ("INSERT INTO things VALUE {'pk': 'a', 'sk': 0}", "DuplicateItem"),
@@ -182,7 +182,7 @@ def test_writes_depend_on_whether_the_item_exists(table: TableCluster) -> None:
     assert table.items() == before
 
 
-def test_a_batch_reports_each_statement(table: TableCluster) -> None:
+def test_a_batch_reports_the_result_of_each_statement(table: TableCluster) -> None:
     def batch(*statements: str) -> Document:
         return table.ask(
             "BatchExecuteStatement", Statements=list(map(entry, statements)), ReturnConsumedCapacity="TOTAL"

@@ -29,7 +29,7 @@ def replayed(records: list[Any]) -> dict[str, Any]:
     ("view", "images"),
     [("KEYS_ONLY", []), ("NEW_IMAGE", ["New"]), ("OLD_IMAGE", ["Old"]), ("NEW_AND_OLD_IMAGES", ["New", "Old"])],
 )
-def test_only_changes_are_recorded_in_the_chosen_view(view: str, images: list[str]) -> None:
+def test_a_stream_records_only_real_changes_in_the_chosen_view_type(view: str, images: list[str]) -> None:
     cluster = TableCluster(1)
     arn = cluster.create(**stream(view))["LatestStreamArn"]
     for number in (1, 1, 2):
@@ -54,7 +54,7 @@ def test_a_page_of_records_stays_below_a_megabyte() -> None:
     assert len(cluster.records(arn)) == 3
 
 
-def test_a_stream_outlives_its_table_for_a_day(cluster: TableCluster) -> None:
+def test_a_stream_stays_readable_for_a_day_after_its_table_is_deleted(cluster: TableCluster) -> None:
     arn = cluster.create(**stream())["LatestStreamArn"]
     for number in range(7):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 7000))
@@ -192,7 +192,9 @@ def test_a_stream_has_all_writes_between_being_enabled_and_disabled(cluster: Tab
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.slow
-def test_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(cluster: TableCluster, seed: int) -> None:
+def test_concurrent_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(
+    cluster: TableCluster, seed: int
+) -> None:
     chance, replies = random.Random(seed), []
     throughput = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1 + 1000 * (seed % 2)}}
     indexes = [index("by_n", "n") | throughput]

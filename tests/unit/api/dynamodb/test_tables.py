@@ -51,7 +51,7 @@ def test_a_batch_that_waits_while_its_table_is_deleted_writes_nothing_to_a_recre
 
 
 @pytest.mark.extended
-def test_writes_that_race_the_deletion_of_a_table_do_not_reach_its_successor(cluster: TableCluster) -> None:
+def test_writes_that_race_with_a_table_deletion_do_not_reach_a_recreated_table(cluster: TableCluster) -> None:
     cluster.create()
     for _ in ("the bucket's first generation", "a later one"):
         replies = [cluster.send("DeleteTable", {"TableName": TABLE})]
@@ -105,7 +105,7 @@ def test_tables_are_created_at_the_same_time_and_each_only_once(cluster: TableCl
     assert cluster.ask("ListTables", ExclusiveStartTableName=names[1]) == {"TableNames": names[2:]}
 
 
-def test_an_added_index_holds_the_older_items_that_fit_it(cluster: TableCluster) -> None:
+def test_an_added_index_includes_the_existing_items_that_match_it(cluster: TableCluster) -> None:
     cluster.create()
     for one in (item(pk="a", g=1), item(pk="b", g="text"), item(pk="c")):
         cluster.ask("PutItem", Item=one)
@@ -154,7 +154,7 @@ def test_the_billing_mode_changes_together_with_the_throughput(cluster: TableClu
         assert table["ProvisionedThroughput"]["WriteCapacityUnits"] == expected
 
 
-def test_tags_and_protection_are_kept(cluster: TableCluster) -> None:
+def test_table_tags_and_deletion_protection_are_stored(cluster: TableCluster) -> None:
     arn = cluster.create(Tags=[{"Key": "a", "Value": "1"}], DeletionProtectionEnabled=True)["TableArn"]
     cluster.ask("TagResource", 2, ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
     cluster.ask("UntagResource", 3, ResourceArn=arn, TagKeys=["a"])
@@ -232,7 +232,7 @@ def expire_now(cluster: TableCluster, name: str) -> None:
     cluster.ask("UpdateTimeToLive", TableName=name, TimeToLiveSpecification={"Enabled": True, "AttributeName": "ends"})
 
 
-def test_items_expire_in_a_table_whose_bucket_was_just_found_empty(cluster: TableCluster) -> None:
+def test_items_expire_even_in_a_table_that_was_just_found_empty(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("DeleteTable")
     upkeeps = [Upkeep(cluster.nodes[node], *cluster.parts(node)) for node in (1, 2, 3)]
@@ -251,7 +251,7 @@ def test_items_expire_in_a_table_whose_bucket_was_just_found_empty(cluster: Tabl
     assert cluster.items() == []
 
 
-def test_the_expiry_reads_only_expired_items(cluster: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_expiry_task_reads_only_expired_items(cluster: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.create()
     for number in range(5):
         cluster.ask("PutItem", Item=item(pk=str(number), ends=cluster.ports[1].wall_ms() // 1000 + 10**6))

@@ -23,7 +23,7 @@ def test_a_cancelled_transaction_names_each_reason_and_changes_nothing(cluster: 
     assert cluster.items() == [item(pk="text", n="a")]
 
 
-def test_a_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster: TableCluster) -> None:
+def test_a_client_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster: TableCluster) -> None:
     cluster.create()
     request = {"TransactItems": [add("a", 1), add("b", 2)], "ClientRequestToken": "t"}
     replies = [cluster.send("TransactWriteItems", request, node) for node in (1, 2, 3)]
@@ -43,7 +43,7 @@ def test_a_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster:
     assert cluster.ask("GetItem", Key=item(pk="a"))["Item"]["n"] == {"N": "6"}
 
 
-def test_the_stored_items_of_a_transaction_count_for_its_size() -> None:
+def test_stored_items_count_towards_the_size_limit_of_a_transaction() -> None:
     cluster = TableCluster(1)
     cluster.create()
     for number in range(11):

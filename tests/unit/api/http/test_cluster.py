@@ -81,7 +81,7 @@ def test_bad_properties_are_refused(body: bytes, status: int) -> None:
     run(story)
 
 
-def test_keys_come_page_by_page() -> None:
+def test_keys_are_listed_page_by_page() -> None:
     async def story(http: Session) -> None:
         for key in ("a1", "a2", "a%FF", "b", "a%2B"):
             await http.put(f"/v1/buckets/carts/keys/{key}")
@@ -194,7 +194,7 @@ def test_an_impossible_change_gets_409_and_a_malformed_one_400() -> None:
     run(story)
 
 
-def test_an_abort_is_planned_and_then_committed() -> None:
+def test_a_plan_abort_is_previewed_and_then_committed() -> None:
     async def story(http: Session) -> None:
         assert (await http.post("/v1/cluster/abort", {})).status == 409
         http.store.data.plan = "first"
@@ -213,7 +213,7 @@ def test_an_abort_is_planned_and_then_committed() -> None:
     run(story)
 
 
-def test_a_force_is_planned_and_then_committed() -> None:
+def test_a_force_is_previewed_and_then_committed() -> None:
     async def story(http: Session) -> None:
         planned = (await http.post("/v1/cluster/force", {"lost": ["n2", "n3"]})).json()
         assert "n1: the remaining members" in planned["warnings"][1]
@@ -246,7 +246,7 @@ def test_a_force_deletes_only_the_buckets_of_its_plan() -> None:
 
 
 @pytest.mark.parametrize(("fields", "bucket"), [({}, b""), ({"bucket": "carts"}, b"carts")])
-def test_a_repair_is_planned_and_then_committed(fields: dict[str, str], bucket: bytes) -> None:
+def test_a_repair_is_previewed_and_then_committed(fields: dict[str, str], bucket: bytes) -> None:
     async def story(http: Session) -> None:
         planned = (await http.post("/v1/cluster/repair", fields)).json()
         assert http.store.repaired == []

@@ -45,7 +45,7 @@ def test_commands_run_in_order_on_one_connection() -> None:
     run_with_redis(story)
 
 
-def test_a_user_has_the_rights_of_a_redis_connection(caplog: pytest.LogCaptureFixture) -> None:
+def test_commands_over_http_have_the_same_rights_as_on_a_redis_connection(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     denied = ("GET payroll:boss", "SET catalog:x 1", "CONFIG GET *", "KV.DROP carts", "COPY payroll:boss carts:b")
 
@@ -71,7 +71,7 @@ def test_a_web_page_of_another_origin_cannot_run_commands() -> None:
     run_with_redis(story)
 
 
-def test_a_command_that_needs_a_lasting_connection_is_refused_before_any_has_run() -> None:
+def test_a_command_that_needs_a_persistent_connection_is_refused_before_any_command_runs() -> None:
     refused = (
         *("blpop q 0", "BZMPOP 0 1 z MIN", "BLMOVE a b LEFT LEFT 0", "XREAD block 0 STREAMS s $"),
         *("XREADGROUP GROUP streams c BLOCK 0 STREAMS s >", "SUBSCRIBE c", "psubscribe *", "SSUBSCRIBE c"),

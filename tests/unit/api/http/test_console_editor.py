@@ -32,7 +32,7 @@ def test_a_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() 
     run(story)
 
 
-def test_members_come_page_by_page() -> None:
+def test_collection_members_are_listed_page_by_page() -> None:
     async def story(http: Session) -> None:
         for name in ("", "b", "c"):
             assert await edit(http, action="set", type="hash", name=name, value="1.5") == 204

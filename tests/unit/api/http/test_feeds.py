@@ -40,7 +40,7 @@ def test_a_stream_repeats_a_failed_poll_and_ends_only_if_polls_keep_failing(monk
     run(story)
 
 
-def test_only_a_new_stream_gets_an_error_status(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_new_event_stream_gets_an_http_error_status(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(http: Session) -> None:
         cursors = fail_polls(monkeypatch, http)
         assert (await http.get(PATH, Accept="text/event-stream")).status == 503

@@ -59,7 +59,7 @@ def test_a_node_on_all_interfaces_answers_to_every_address_but_not_to_every_name
     assert refusal(guard, "evil.example") == 421
 
 
-def test_a_foreign_host_reads_nothing_and_changes_nothing() -> None:
+def test_a_request_for_a_foreign_host_name_reads_nothing_and_changes_nothing() -> None:
     async def story(http: Session) -> None:
         for method in ("GET", "PUT", "DELETE"):
             reply = await http.ask(method, KEY, headers={"Host": "evil.example"})
@@ -85,7 +85,7 @@ def test_a_client_with_the_password_may_use_any_host_name() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1", "file://", "evil"])
-def test_foreign_pages_change_nothing(origin: str) -> None:
+def test_web_pages_of_other_origins_cannot_make_changes(origin: str) -> None:
     async def story(http: Session) -> None:
         changing = [route for route in ROUTES if route.changes]
         assert len(changing) >= 10

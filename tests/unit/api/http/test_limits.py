@@ -27,7 +27,7 @@ async def closed(reader: asyncio.StreamReader) -> bytes:
 
 @pytest.mark.parametrize("step", [1 << 20, 1000])
 @pytest.mark.parametrize("field", [b"a: b\r\n", b"a: %b\r\n" % (b"b" * 5000)])
-def test_headers_are_limited_before_they_are_complete(step: int, field: bytes) -> None:
+def test_oversized_headers_are_refused_before_they_are_complete(step: int, field: bytes) -> None:
     async def story(http: Session) -> None:
         head = HEAD + field * (2 * limits.HTTP_HEAD_BYTES_MAX // len(field))
         reader, writer = await http.raw(b"")
@@ -56,7 +56,7 @@ def test_the_length_of_a_line_is_limited(head: bytes) -> None:
     run(story)
 
 
-def test_the_longest_context_fits() -> None:
+def test_the_longest_context_token_fits_in_a_header() -> None:
     async def story(http: Session) -> None:
         reply = await http.get(Quorate_Context="x" * limits.CONTEXT_TOKEN_BYTES_MAX)
         assert reply.status == 404, "GET takes no context, and lets it pass"

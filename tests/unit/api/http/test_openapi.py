@@ -93,7 +93,7 @@ def test_the_api_includes_every_specified_route() -> None:
 
 
 @pytest.mark.extended
-def test_every_problem_that_is_raised_is_declared_by_some_route() -> None:
+def test_every_error_that_the_code_raises_is_declared_by_some_route() -> None:
     """Every error kind in the code is in the table of kinds, and some route declares its status."""
     named: set[str] = set()
     for path in HTTP.rglob("*.py"):

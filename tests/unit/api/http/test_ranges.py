@@ -53,7 +53,7 @@ def test_range_results_include_each_values_context() -> None:
         ("?prefix=%7Ba%7D&limit=1001", "limit must be from 1 to 1000"),
     ],
 )
-def test_wrong_parameters_are_named(query: str, message: str) -> None:
+def test_invalid_range_parameters_are_named_in_the_error(query: str, message: str) -> None:
     async def story(http: Session) -> None:
         reply = await http.get(f"/v1/buckets/events/range{query}")
         assert reply.status == 400

@@ -16,7 +16,7 @@ from tests.unit.user_examples import PASSWORD, SHOP, basic, hashed, user
 JSON = "application/json"
 
 
-def test_every_change_needs_a_right() -> None:
+def test_every_route_that_makes_a_change_needs_a_right() -> None:
     unchecked = [route.name for route in ROUTES if route.need is Need.NOTHING and route.changes]
     assert unchecked == ["runCommands"], "only this call has its rights checked elsewhere (test_commands.py)"
 
@@ -87,7 +87,7 @@ def test_rights_that_are_revoked_while_a_body_arrives_are_enforced(users: dict[s
     run(story, password="sesame")
 
 
-def test_each_login_on_a_kept_connection_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_each_login_on_a_keep_alive_connection_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
 
     async def story(http: Session) -> None:

@@ -70,7 +70,7 @@ def test_bad_input_writes_nothing(field: str, entry: dict[str, Any]) -> None:
     run(story)
 
 
-def test_too_many_bytes_are_refused() -> None:
+def test_a_transaction_with_too_many_bytes_is_refused() -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         for size, status in ((1_001, 400), (1_001 + HTTP_DOCUMENT_BYTES_MAX, 413)):

@@ -54,7 +54,7 @@ def test_browsers_do_not_run_scripts_in_values() -> None:
     run(story)
 
 
-def test_puts_with_the_empty_context_are_siblings_and_one_without_any_replaces_them() -> None:
+def test_puts_with_the_empty_context_add_siblings_and_a_put_without_one_replaces_them() -> None:
     async def story(http: Session) -> None:
         await http.put(body=b"milk", Content_Type="text/plain")
         await http.put(body=b"\xff\x00", Quorate_Context="")
@@ -153,7 +153,7 @@ def test_a_delete_with_a_context_keeps_values_that_the_context_has_not_seen() ->
     run(story)
 
 
-def test_a_put_can_answer_with_the_value() -> None:
+def test_a_put_can_return_the_stored_value_in_its_response() -> None:
     async def story(http: Session) -> None:
         first = await http.put(KEY + "?return=value", b"milk", Content_Type="text/plain")
         assert (first.status, first.body, first.headers["Content-Type"]) == (200, b"milk", "text/plain")
@@ -193,7 +193,7 @@ def test_a_put_succeeds_even_if_it_cannot_be_read_back() -> None:
         ("%C3%A9", "é".encode()),
     ],
 )
-def test_keys_are_any_bytes(segment: str, key: bytes) -> None:
+def test_keys_can_contain_any_bytes(segment: str, key: bytes) -> None:
     async def story(http: Session) -> None:
         assert (await http.put(f"/v1/buckets/carts/keys/{segment}")).status == 204
         assert http.store.requests[-1].key == key
@@ -324,7 +324,7 @@ def test_a_reader_with_the_current_etag_gets_304() -> None:
     run(story)
 
 
-def test_a_value_keeps_the_etag_that_an_earlier_version_gave_it() -> None:
+def test_a_value_keeps_the_etag_that_an_earlier_release_gave_it() -> None:
     context = Context({1: 1, 2: 1}, 10, shown=(2,))
     assert _tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
@@ -452,7 +452,7 @@ def test_an_internal_error_is_reported_and_the_next_request_is_answered(caplog: 
 @pytest.mark.parametrize(
     ("given", "kept"), [("trace-7:a.b@c+d_e", True), ("x" * 64, True), ("x" * 65, False), ("a b", False), ("", False)]
 )
-def test_a_request_keeps_its_own_id_if_that_is_valid(given: str, kept: bool) -> None:
+def test_a_request_keeps_a_valid_request_id_that_its_client_has_sent(given: str, kept: bool) -> None:
     async def story(http: Session) -> None:
         reply = await http.get(X_Request_Id=given)
         assert (reply.headers["Quorate-Request-Id"] == given) == kept

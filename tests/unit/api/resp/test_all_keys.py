@@ -44,7 +44,7 @@ def test_commands_on_all_keys_cover_every_bucket_of_the_database() -> None:
     assert session.call("RANDOMKEY") is None
 
 
-def test_a_pattern_with_a_bucket_reads_no_other() -> None:
+def test_a_key_pattern_with_a_bucket_prefix_reads_no_other_bucket() -> None:
     session = session_with_names()
     session.store.requests.clear()
     session.call("KEYS", "carts:x*")
@@ -78,7 +78,7 @@ def test_many_keys_come_in_pages() -> None:
 
 
 @pytest.mark.sources
-def test_names_that_do_not_fit_in_a_reply_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_keys_reply_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.data.listing.COMMAND_BYTES_MAX", 20)
     session = session_with_names()
     assert session.call("KEYS", "carts:x") == [b"carts:x"]

@@ -10,13 +10,13 @@ from quorate.base.errors import StartupError
 from quorate.metadata.contents import of_value
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration, load_configuration
-from tests.unit.api.resp.three_servers import Servers
+from tests.unit.api.resp.three_servers import RedisServers
 from tests.unit.small_cluster import member
 
 
 @pytest.fixture
-def cluster() -> Servers:
-    servers = Servers()
+def cluster() -> RedisServers:
+    servers = RedisServers()
     assert servers.client(1).call("CONFIG SET as_redis yes") == b"OK"
     return servers
 
@@ -29,7 +29,7 @@ def test_a_new_cluster_stores_the_as_redis_flag_and_its_defaults(tmp_path: Path)
         load_configuration(None, {"data": str(tmp_path), "as_redis": True, "conflicts": "lww"})
 
 
-def test_every_node_says_that_it_is_standalone(cluster: Servers) -> None:
+def test_every_node_says_that_it_is_standalone(cluster: RedisServers) -> None:
     client = cluster.client(3)
     assert b"standalone" in client.call("HELLO 3")
     assert {b"redis_mode:standalone", b"cluster_enabled:0"} <= set(client.call("INFO server cluster").split())
@@ -38,7 +38,7 @@ def test_every_node_says_that_it_is_standalone(cluster: Servers) -> None:
     assert b"cluster" in cluster.client(2).call("HELLO 3")
 
 
-def test_pubsub_covers_the_nodes_that_run(cluster: Servers) -> None:
+def test_pubsub_commands_report_on_all_running_nodes(cluster: RedisServers) -> None:
     for node in (1, 2, 3):
         cluster.client(node, "SUBSCRIBE all", f"SUBSCRIBE own{node}", "PSUBSCRIBE p*", "SSUBSCRIBE shard")
     client = cluster.client(1)
@@ -51,7 +51,7 @@ def test_pubsub_covers_the_nodes_that_run(cluster: Servers) -> None:
     assert client.call("PUBSUB NUMSUB all") == [b"all", 1]
 
 
-def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: Servers) -> None:
+def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: RedisServers) -> None:
     worker, admin = cluster.client(3, "CLIENT SETNAME worker"), cluster.client(2)
     number = worker.connection.number
     assert b"name=worker " in admin.call("CLIENT LIST")
@@ -64,8 +64,8 @@ def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: Servers
     assert not worker.connection.open
 
 
-def test_wait_reports_what_the_quorums_guarantee() -> None:
-    cluster = Servers("siblings")
+def test_the_wait_command_reports_what_the_quorums_guarantee() -> None:
+    cluster = RedisServers("siblings")
     client = cluster.client(1)
     client.send("SET k 1", "WAIT 2 0", "WAITAOF 0 1 0")
     assert client.pushes() == [b"OK", 1, [0, 0]]
@@ -78,7 +78,7 @@ def test_wait_reports_what_the_quorums_guarantee() -> None:
     assert client.call("WAIT 1 0") == 0
 
 
-def test_publish_counts_the_subscribers_of_all_nodes(cluster: Servers) -> None:
+def test_publish_counts_the_subscribers_of_all_nodes(cluster: RedisServers) -> None:
     client = cluster.client(1)
     *_, last = [cluster.client(node, "SSUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE news") for node in (1, 2, 2, 3)]
     assert [client.call(line) for line in ("PUBLISH news a", "SPUBLISH news a", "PUBLISH other a")] == [8, 4, 0]
@@ -90,7 +90,7 @@ def test_publish_counts_the_subscribers_of_all_nodes(cluster: Servers) -> None:
     assert client.call("PUBLISH news a") == 2
 
 
-def test_the_count_of_publish_follows_failures_and_restarts(cluster: Servers) -> None:
+def test_the_subscriber_count_of_publish_follows_node_failures_and_restarts(cluster: RedisServers) -> None:
     def counts() -> set[int]:
         cluster.world.run(2_500)
         return {cluster.client(1).call(f"PUBLISH {channel} a") for channel in (0, 299)}
@@ -107,7 +107,7 @@ def test_the_count_of_publish_follows_failures_and_restarts(cluster: Servers) ->
         assert counts() == {left}
 
 
-def test_commands_added_in_redis_7_4_work(cluster: Servers) -> None:
+def test_commands_added_in_redis_7_4_work(cluster: RedisServers) -> None:
     client = cluster.client(1, "HSET h a 1 b 2", "XADD s 1-1 a 1", "XADD s 2-1 a 2", "WATCH h", resp3=False)
     assert client.call("HSCAN h 0 NOVALUES") == [b"0", [b"a", b"b"]]
     assert client.call("ZSCAN z 0 NOVALUES").word == "ERR"

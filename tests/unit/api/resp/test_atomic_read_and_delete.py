@@ -70,7 +70,7 @@ def test_getdel_at_a_node_that_missed_increments_still_returns_them() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_node_that_reaches_no_replica_adds_but_does_not_remove() -> None:
+def test_a_node_that_reaches_no_replica_accepts_additions_but_not_removals() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for home in write_replicas:
@@ -96,7 +96,9 @@ def test_a_node_that_reaches_no_replica_adds_but_does_not_remove() -> None:
         ("SADD b:k {}", "SCARD b:new"),
     ],
 )
-def test_members_added_during_a_rename_stay_and_the_rest_is_moved(addition: str, read: str, conflicts: str) -> None:
+def test_a_rename_moves_a_set_and_leaves_members_that_were_added_meanwhile(
+    addition: str, read: str, conflicts: str
+) -> None:
     cluster, [collector, *adding] = clients_of_one_node(4)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     adding[0].call(*addition.format("first").split())
@@ -146,7 +148,7 @@ def test_only_one_of_several_nodes_clients_is_told_that_it_deleted_a_key(value: 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_a_context_protects_the_elements_that_it_has_not_seen(conflicts: str, node: int) -> None:
+def test_a_delete_with_a_context_keeps_the_elements_that_it_has_not_seen(conflicts: str, node: int) -> None:
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     other = ClusterClient(cluster, server_of(cluster, node))

@@ -20,7 +20,7 @@ def test_concurrent_changes_keep_all_bits_and_the_lifetime() -> None:
     assert everyone[0].call("BITCOUNT", "bits") == 30
 
 
-def test_an_always_writable_bucket_refuses_what_could_lose_a_bit() -> None:
+def test_an_always_writable_bucket_refuses_bitmap_commands_that_could_lose_a_bit() -> None:
     client = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
     client.call("SET", "bits", b"\x0f")
     for command in (

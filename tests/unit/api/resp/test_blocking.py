@@ -100,7 +100,7 @@ def test_an_element_that_cannot_be_delivered_is_put_back(
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
-def test_the_last_element_returns_with_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_put_back_of_the_last_element_restores_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     worker, producer = worker_of(clients), clients.client(2)
     *_, expiry = producer.together(("RPUSH", KEY, "job"), ("EXPIRE", KEY, 100), ("PEXPIRETIME", KEY))
@@ -209,7 +209,9 @@ def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
 
 @pytest.mark.sources
 @pytest.mark.parametrize("move", MOVES)
-def test_a_move_that_cannot_be_delivered_is_undone(move: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_blocking_move_that_cannot_be_delivered_is_undone(
+    move: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     clients = Clients(3)
     worker, producer = clients.client(), clients.client(2)
     fill(producer, "blpop")
@@ -295,7 +297,7 @@ def test_commands_behind_a_waiting_pop_run_in_order() -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_half_close_drops_later_commands_only_behind_a_pop_that_waits(waits: bool) -> None:
+def test_a_half_close_drops_only_the_commands_behind_a_waiting_pop(waits: bool) -> None:
     clients = Clients(3)
     worker = clients.client()
     worker.call("RPUSH", "other" if waits else KEY, "a")

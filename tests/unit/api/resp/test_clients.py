@@ -54,7 +54,7 @@ def test_a_client_id_from_another_node_matches_no_client():
     assert bystander.call("PING") == b"PONG"
 
 
-def test_kill_closes_the_clients_that_match_all_filters():
+def test_client_kill_closes_the_clients_that_match_all_filters():
     clients = Clients()
     admin, subscriber, waiter = [clients.client() for _ in range(3)]
     subscriber.call("SUBSCRIBE", "news")

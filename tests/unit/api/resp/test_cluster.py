@@ -148,7 +148,7 @@ def table_of(session: Session) -> dict[bytes, list[Any]]:
     return {entry[0]: entry for entry in session.call("COMMAND")}
 
 
-def test_command_reports_the_positions_of_keys() -> None:
+def test_the_command_table_reports_the_positions_of_keys() -> None:
     table = table_of(Session())
     positions = {name.decode(): tuple(entry[3:6]) for name, entry in table.items()}
     assert positions["kv.put"] == positions["get"] == positions["expire"] == (1, 1, 1)
@@ -160,7 +160,7 @@ def test_command_reports_the_positions_of_keys() -> None:
     assert b"http" not in table
 
 
-def test_command_supports_its_subcommands() -> None:
+def test_the_command_command_supports_its_subcommands() -> None:
     session = Session()
     table = table_of(session)
     assert session.call("COMMAND", "COUNT") == len(table)
@@ -177,7 +177,7 @@ def test_command_supports_its_subcommands() -> None:
     assert session.call("COMMAND", "DOCS", "get")[b"get"][b"group"] == b"string"
 
 
-def test_command_lists_refused_commands_with_the_reason() -> None:
+def test_the_command_table_lists_refused_commands_with_the_reason() -> None:
     """Cluster clients send only listed commands, and users read the list before they try one."""
     session = Session()
     table = table_of(session)

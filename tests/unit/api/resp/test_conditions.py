@@ -39,7 +39,7 @@ def send_concurrently(cluster: SmallCluster, *arguments: bytes | str | int) -> l
 
 
 @pytest.mark.extended
-def test_only_one_of_many_clients_meets_the_condition() -> None:
+def test_only_one_of_many_concurrent_clients_meets_a_write_condition() -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     for arguments, met, missed in (
         (["SET", "lock", "x", "NX", "PX", 30_000], b"OK", None),
@@ -127,7 +127,7 @@ def test_storing_a_set_into_itself_loses_no_concurrent_member(add: str, store: s
 
 
 @pytest.mark.parametrize("refused", [False, True])
-def test_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> None:
+def test_conditional_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> None:
     """`refused`: that write is not possible, so each command is tried alone."""
     sessions = [without_conflicts()]
     sessions += [Session(server=sessions[0].server) for _ in range(3)]
@@ -163,7 +163,7 @@ def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str
     return reply
 
 
-def test_a_write_between_the_read_and_the_write_is_detected() -> None:
+def test_a_concurrent_write_between_a_commands_read_and_its_write_is_detected() -> None:
     session = without_conflicts()
     session.call("SET", "k", "a")
     other = PutRequest(b"default", b"k", b"b")

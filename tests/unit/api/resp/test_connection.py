@@ -12,7 +12,7 @@ from tests.unit.fake_store import FakeClock
 from tests.unit.resp_session import Session, command
 
 
-def test_replies_keep_the_order_of_commands_whatever_order_they_are_ready_in() -> None:
+def test_replies_keep_the_order_of_their_commands_however_they_complete() -> None:
     session = Session()
     for key in "abc":
         session.call("SET", key, f"value of {key}")
@@ -37,7 +37,7 @@ def test_all_replies_of_one_loop_turn_are_sent_in_one_write() -> None:
     assert session.replies() == [b"OK"] * 50 + [b"PONG"]
 
 
-def test_a_pipeline_beyond_the_bound_waits_and_nothing_is_lost() -> None:
+def test_a_pipeline_beyond_the_in_flight_limit_waits_and_loses_no_command() -> None:
     session = Session()
     session.store.mode = "held"
     count = limits.PIPELINE_COMMANDS_MAX + 300
@@ -79,7 +79,7 @@ def test_a_client_may_send_its_whole_pipeline_before_it_reads() -> None:
     assert session.replies() == [b"PONG"] * 3
 
 
-def test_a_client_that_does_not_read_is_read_from_only_up_to_its_share_of_memory() -> None:
+def test_input_from_a_client_that_does_not_read_is_limited_to_its_share_of_memory() -> None:
     session = Session(memory=ClientMemory(FakeClock(), connection_bytes_max=limits.MIB))
     session.connection.pause_writing()
     text, sent = b"x" * 100_000, 0
@@ -116,7 +116,7 @@ def test_a_protocol_error_is_answered_in_order_and_closes_the_connection() -> No
     assert session.transport.closed
 
 
-def test_quit_and_end_of_file_close_after_the_replies() -> None:
+def test_quit_and_end_of_file_close_the_connection_after_the_pending_replies() -> None:
     for ending in ("quit", "eof"):
         session = Session()
         session.store.mode = "held"
@@ -138,7 +138,7 @@ def test_end_of_file_closes_immediately_if_no_reply_is_pending() -> None:
     assert session.transport.closed
 
 
-def test_a_client_that_left_is_not_answered() -> None:
+def test_no_reply_is_sent_to_a_disconnected_client() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "a") + command("GET", "b"))
@@ -151,7 +151,7 @@ def test_a_client_that_left_is_not_answered() -> None:
     assert session.server.connections == {}
 
 
-def test_connections_are_bounded() -> None:
+def test_the_number_of_connections_is_bounded() -> None:
     first = Session(connections_max=2)
     second = Session(server=first.server)
     assert first.call("PING") == second.call("PING") == b"PONG"
@@ -165,7 +165,7 @@ def test_connections_are_bounded() -> None:
     assert Session(server=first.server).call("PING") == b"PONG"
 
 
-def test_an_idle_client_is_closed_and_a_waiting_one_is_not() -> None:
+def test_an_idle_client_is_disconnected_and_one_that_waits_for_a_reply_is_not() -> None:
     timeouts = Timeouts(idle_ms=60_000)
     session = Session(timeouts=timeouts)
     session.store.mode = "held"
@@ -178,7 +178,7 @@ def test_an_idle_client_is_closed_and_a_waiting_one_is_not() -> None:
     assert session.transport.aborted
 
 
-def test_a_busy_client_is_not_idle() -> None:
+def test_a_busy_client_does_not_hit_the_idle_timeout() -> None:
     session = Session(timeouts=Timeouts(idle_ms=60_000))
     for _ in range(5):
         session.pass_time(40_000)
@@ -196,7 +196,7 @@ def test_a_slow_loris_is_closed_although_it_keeps_sending() -> None:
     assert session.transport.aborted
 
 
-def test_a_large_value_over_a_slow_line_may_take_its_time() -> None:
+def test_a_large_value_over_a_slow_link_does_not_time_out() -> None:
     session = Session()
     data = command("SET", "k", "v" * 200_000)
     for at in range(0, len(data), limits.COMMAND_PROGRESS_BYTES_MIN):
@@ -317,7 +317,7 @@ def test_an_error_reply_is_bounded() -> None:
     assert len(session.raw("GET", "k")) <= limits.ERROR_REPLY_BYTES_MAX + 3
 
 
-def test_closing_the_server_lets_replies_leave() -> None:
+def test_closing_the_server_sends_the_pending_replies() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "k"))

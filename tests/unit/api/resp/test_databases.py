@@ -19,7 +19,7 @@ def test_a_pipeline_writes_each_key_in_the_database_that_was_selected_before_it(
 
 
 @pytest.mark.extended
-def test_listings_and_flushes_keep_to_their_database() -> None:
+def test_listings_and_flushes_affect_only_the_selected_database() -> None:
     clients = Clients(3)
     zero, one, two = everyone = [clients.client(node) for node in (1, 2, 3)]
     for number, client in enumerate(everyone):
@@ -57,7 +57,7 @@ def test_a_database_needs_the_rights_to_its_bucket() -> None:
     assert client.call("EVAL", "redis.call('SELECT', 3) return redis.call('GET', 'carts:a')", 0).startswith("NOPERM")
 
 
-def test_transactions_pops_and_messages_keep_to_their_database() -> None:
+def test_transactions_pops_and_messages_affect_only_the_selected_database() -> None:
     clients = Clients(3)
     zero, one, other = clients.client(1), clients.client(2), clients.client(3)
     one.call("SELECT", 1)
@@ -75,7 +75,7 @@ def test_transactions_pops_and_messages_keep_to_their_database() -> None:
     assert one.replies() == [[b"message", b"news", b"for all databases"]]
 
 
-def test_a_copy_to_another_database_needs_the_right_to_write_there_and_not_here() -> None:
+def test_a_copy_to_another_database_needs_write_rights_only_in_the_target() -> None:
     clients = Clients()
     clients.servers[1].logins.renew({"shop": user(write=("carts", "redis-db-1"), read=("stock",))})
     client = clients.client()

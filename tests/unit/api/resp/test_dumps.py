@@ -39,7 +39,7 @@ def test_dump_and_restore_move_each_type_to_another_cluster(bucket, cases):
 
 @pytest.mark.parametrize("bucket", [WRITABLE, SERIALISED], ids=["siblings", "none"])
 @pytest.mark.parametrize("write", [("SET", "k", "v"), ("SADD", "k", "v")], ids=["string", "set"])
-def test_an_absolute_expiry_is_kept_and_a_past_one_writes_nothing(bucket, write):
+def test_restore_keeps_an_absolute_expiry_and_writes_nothing_if_it_has_passed(bucket, write):
     client = Clients(defaults=bucket).client()
     client.call(*write)
     payload, later_ms = client.call("DUMP", "k"), 1000 * (int(client.call("TIME")[0]) + 60)
@@ -50,7 +50,7 @@ def test_an_absolute_expiry_is_kept_and_a_past_one_writes_nothing(bucket, write)
     assert client.call("DUMP", "k") is None
 
 
-def test_a_bad_payload_changes_nothing():
+def test_restoring_an_invalid_payload_changes_nothing():
     client, lists = Clients(defaults=WRITABLE).client(), Clients().client()
     lists.call("RPUSH", "k", "v")
     client.call("SET", "k", "kept")

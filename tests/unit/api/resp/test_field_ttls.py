@@ -111,7 +111,7 @@ def test_a_read_only_bucket_hides_expired_fields():
     assert client.call("HGET", "b:k", "f1") is None
 
 
-def test_an_index_forgets_an_expired_field():
+def test_an_index_drops_an_expired_hash_field():
     clients = Clients()
     client = clients.client()
     client.call("KV.INDEX", "CREATE", "b", "by-f0", "f0", "text")

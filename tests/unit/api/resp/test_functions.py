@@ -19,7 +19,7 @@ def answer(client: Client, *command: object) -> object:
     return next(found for _ in range(5_000) for found in client.replies(2))
 
 
-def test_no_node_runs_the_old_code_after_a_change_has_replied():
+def test_no_node_runs_old_function_code_after_a_library_change_has_replied():
     clients = Clients(4)
     first, last = clients.client(1), clients.client(4)
     for version in range(3):
@@ -97,7 +97,7 @@ def test_loading_has_a_time_limit_and_a_long_function_runs_in_steps(monkeypatch)
     assert answer(client, "FCALL", "shop", 1, "n") == 1
 
 
-def test_a_cluster_client_may_send_a_change_to_every_node():
+def test_a_cluster_client_may_send_a_library_change_to_every_node():
     clients = Clients(3)
     nodes = [clients.client(node) for node in (1, 2, 3)]
 

@@ -96,7 +96,7 @@ def test_a_getdel_whose_client_disconnects_while_it_waits_removes_nothing() -> N
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("fault", ["coordinator stalls", "coordinator dies"])
-def test_a_failed_coordinator_only_delays_the_reply(creation, take, wanted, origin, fault) -> None:
+def test_a_failed_coordinator_only_delays_the_reply_to_getdel(creation, take, wanted, origin, fault) -> None:
     cluster = tagged_cluster()
     node = getattr(cluster, origin)
     begin, end = faults_of(cluster, node)[fault]

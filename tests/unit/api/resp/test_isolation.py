@@ -73,7 +73,7 @@ def test_concurrent_transactions_of_several_nodes_all_take_effect() -> None:
     assert clients.client(2).call("HGET", "h", "f") == b"18"
 
 
-def test_commands_that_cannot_be_isolated_run_afterwards_and_keep_their_place_in_the_reply() -> None:
+def test_commands_that_cannot_be_isolated_run_after_the_transaction_and_keep_their_reply_slot() -> None:
     client = Clients().client()
     batch = (("SET", "k", 1), ("PING",), ("INCR", "k"), ("SET", "l", 5), ("PUBLISH", "news", "x"), ("GET", "k"))
     assert client.together(("MULTI",), *batch, ("EXEC",), ("GET", "l"))[-2:] == [
@@ -179,7 +179,7 @@ def test_a_node_that_is_not_ready_refuses_commands_that_depend_on_the_bucket_kin
 
 @pytest.mark.parametrize("middle", [("KEYS", "*"), ("SCAN", 0), ("FLUSHDB",), ("KV.GET", "k"), ("KV.PUT", "k", 2)])
 @pytest.mark.parametrize("around", [("SET", "k", 1), ("EVAL", "return 1", 0)])
-def test_a_batch_on_always_writable_keys_is_never_refused(middle: tuple[Any, ...], around: tuple[Any, ...]) -> None:
+def test_a_multi_on_always_writable_keys_is_never_refused(middle: tuple[Any, ...], around: tuple[Any, ...]) -> None:
     client = Clients(3, BucketProperties()).client()
     expected = client.call(*around)
     first, _, last, value = client.together(("MULTI",), around, middle, around, ("GET", "other"), ("EXEC",))[-1]

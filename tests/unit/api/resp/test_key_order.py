@@ -68,7 +68,7 @@ def outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) 
 @pytest.mark.sample(15)
 @pytest.mark.parametrize("draw", [random_command, random_change_of_members])
 @pytest.mark.parametrize("seed", range(150))
-def test_a_pipeline_does_what_its_commands_do_one_after_the_other(
+def test_a_pipeline_has_the_same_effect_as_its_commands_run_one_by_one(
     seed: int, draw: Callable[[Random, int], tuple[str, ...]]
 ) -> None:
     """This holds in whatever order the store answers. The reference sends one command at a time."""
@@ -98,7 +98,7 @@ def test_commands_on_different_keys_do_not_wait_for_each_other() -> None:
     assert len(session.store.held) == 100, "then all EXPIREs"
 
 
-def test_reads_of_a_key_run_together() -> None:
+def test_pipelined_reads_of_one_key_run_concurrently() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("GET", "k") * 5 + command("SET", "k", "v") + command("GET", "k") * 5)
@@ -109,7 +109,7 @@ def test_reads_of_a_key_run_together() -> None:
     assert session.replies() == [None] * 5 + [b"OK"] + [b"v"] * 5
 
 
-def test_changes_of_different_members_run_together() -> None:
+def test_pipelined_changes_of_different_members_run_concurrently() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SADD", "k", n) for n in [*range(100), 7, *range(100, 150)]]))
@@ -122,7 +122,7 @@ def test_changes_of_different_members_run_together() -> None:
     assert session.replies() == [1] * 100 + [0] + [1] * 50
 
 
-def test_increments_run_together() -> None:
+def test_pipelined_increments_of_one_key_run_concurrently() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(command("INCR", "k") * 50 + command("DECRBY", "k", 2) + command("INCRBYFLOAT", "k", 0.5))
@@ -219,7 +219,7 @@ def test_a_reply_uses_the_protocol_version_from_when_its_command_was_sent() -> N
 
 
 @pytest.mark.parametrize("asked", ["UNORDERED", "unordered"])
-def test_a_client_can_turn_ordering_off(asked: str) -> None:
+def test_a_client_can_turn_off_the_ordering_of_its_commands(asked: str) -> None:
     session = Session()
     session.call("KV.CLUSTER", asked)
     session.store.mode = "held"

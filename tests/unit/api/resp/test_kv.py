@@ -16,7 +16,7 @@ from quorate.values.versions.context_tokens import decode_context
 from tests.unit.resp_session import Session
 
 
-def test_writes_with_the_empty_context_are_siblings_and_one_without_any_replaces_them() -> None:
+def test_puts_with_the_empty_context_add_siblings_and_a_put_without_one_replaces_them() -> None:
     session = Session()
     session.call("KV.PUT", "carts:alice", "milk", "TYPE", "text/plain")
     session.call("KV.PUT", "carts:alice", "eggs", "CTX", "")
@@ -40,7 +40,7 @@ def test_an_absent_key_has_no_siblings_and_an_empty_context() -> None:
         assert (decode_context(context).clock, siblings) == ({}, [])
 
 
-def test_options_reach_the_store() -> None:
+def test_command_options_reach_the_store() -> None:
     session = Session()
     session.call("kv.get", "b:k", "r", 1, "timeout", 250)
     context = session.call("KV.PUT", "k", "v")
@@ -159,7 +159,7 @@ def test_a_value_above_the_limit_is_refused_and_the_connection_stays() -> None:
     assert session.call("SET", "k", "v" * 1000) == b"OK"
 
 
-def test_keys_are_paged() -> None:
+def test_keys_are_listed_page_by_page() -> None:
     session = Session()
     for i in range(7):
         session.call("KV.PUT", f"carts:user{i}", "v")
@@ -195,7 +195,7 @@ def test_kv_cluster_returns_the_clusters_id() -> None:
     assert str(locked.call("KV.CLUSTER")).startswith("NOAUTH")
 
 
-def test_the_ring_is_sent_only_if_it_is_newer() -> None:
+def test_the_ring_is_sent_only_if_it_is_newer_than_the_clients() -> None:
     session = Session()
     assert session.call("KV.RING", 0) is not None
     assert session.raw("KV.RING", 1) == b"$-1\r\n"

@@ -29,7 +29,7 @@ def members(number):
     ],
     ids=["one set", "many sets", "many fields", "large fields"],
 )
-def test_only_a_few_large_commands_run_together(words):
+def test_only_a_few_large_commands_of_a_pipeline_run_concurrently(words):
     session, count = Session(), 8
     session.store.mode = "held"
     session.receive(b"".join([command(*words(number)) for number in range(count)]))
@@ -41,7 +41,7 @@ def test_only_a_few_large_commands_run_together(words):
     assert session.connection.in_flight == 0
 
 
-def test_a_long_queue_does_not_time_out_while_it_moves():
+def test_a_long_command_queue_does_not_time_out_while_it_makes_progress():
     session, count = Session(), 10
     session.store.mode = "held"
     session.receive(command("KV.PUT", "k", "v") * count)
@@ -52,7 +52,7 @@ def test_a_long_queue_does_not_time_out_while_it_moves():
     assert [isinstance(reply, Exception) for reply in session.replies()] == [False] * count
 
 
-def test_a_delete_of_very_many_keys_outlasts_overload(monkeypatch):
+def test_a_delete_of_very_many_keys_succeeds_despite_overload(monkeypatch):
     monkeypatch.setattr(generic, "ISOLATED_KEYS_MAX", 2)
     clients, refusals = Clients(), [Failure("overloaded", "too many requests", [], 10)] * 5
     client, node, put = clients.client(), clients.cluster.nodes[1], clients.cluster.nodes[1].put

@@ -30,7 +30,7 @@ class Client(Session):
         return [str(reply)[: len(LATE)] if isinstance(reply, Exception) else "done" for reply in self.replies()]
 
 
-def test_each_write_is_checked_by_its_own_age_when_many_are_read_together() -> None:
+def test_each_write_is_checked_against_its_own_send_time_when_many_arrive_together() -> None:
     client = Client()
     ages = [300, 101, 100, 99, 0]
     puts = [command("KV.PUT", f"k{age}", "v", "TIMEOUT", client.limit(age)) for age in ages]

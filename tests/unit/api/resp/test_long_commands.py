@@ -101,7 +101,7 @@ def test_another_client_is_answered_while_a_large_collection_is_read(words: tupl
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["BLPOP", "LMPOP", "XREAD"])
 @pytest.mark.sources
-def test_a_pop_or_read_of_many_keys_works_in_steps(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pop_or_read_of_many_keys_yields_the_event_loop(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     client, steps = Clients().client(), calls_between_pauses(monkeypatch, Session, "get")
     client.call(*(("XADD", KEYS[-1], "1-1", "a", "b") if name == "XREAD" else ("RPUSH", KEYS[-1], "a")))
     words = {"BLPOP": (*KEYS, 0), "LMPOP": (len(KEYS), *KEYS, "LEFT"), "XREAD": ("STREAMS", *KEYS, *[0] * len(KEYS))}
@@ -127,7 +127,7 @@ def test_a_pop_or_read_of_many_keys_works_in_steps(name: str, monkeypatch: pytes
     ids=lambda words: words[0] if isinstance(words, tuple) else "",
 )
 @pytest.mark.sources
-def test_a_command_on_many_entries_works_in_steps(
+def test_a_command_on_many_entries_yields_the_event_loop(
     words: tuple[object, ...], found: Callable[[Any], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (stored, groups, group_commands):
@@ -145,7 +145,7 @@ def test_a_command_on_many_entries_works_in_steps(
     assert sum(steps) >= len(IDS) and max(steps) < len(IDS) / 2
 
 
-def test_many_elements_of_a_hyperloglog_count_as_if_they_were_added_in_parts() -> None:
+def test_a_large_pfadd_counts_the_same_as_several_small_ones() -> None:
     client, elements = Clients().client(), range(2 * ITEMS_PER_STEP + 1)
     client.call("PFADD", "whole", *elements)
     for first in range(3):
@@ -226,7 +226,7 @@ def test_clients_blocked_on_many_keys_get_each_element_once(
 
 
 @pytest.mark.sources
-def test_a_pattern_is_compiled_once_and_only_for_its_channels(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_channel_pattern_is_compiled_once_and_only_when_needed(monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[bytes] = []
     monkeypatch.setattr(subscriptions, "compile_glob", lambda one: compiled.append(one) or compile_glob(one))
     clients = Clients()
@@ -238,7 +238,7 @@ def test_a_pattern_is_compiled_once_and_only_for_its_channels(monkeypatch: pytes
 
 
 @pytest.mark.sources
-def test_the_size_of_a_large_sample_is_added_up_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_a_large_random_sample_is_computed_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Clients().client()
     client.call("HSET", "hash", "field", b"v" * (limits.COMMAND_BYTES_MAX // 1_000 + 1))
     monkeypatch.setattr(collections, "ITEMS_PER_STEP", 100)
@@ -270,7 +270,9 @@ def test_planning_a_large_multi_yields_after_every_few_key_names(monkeypatch: py
 
 @pytest.mark.extended
 @pytest.mark.parametrize("call", ["call", "pcall"])
-def test_a_script_pauses_within_a_command_on_many_keys(call: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_script_yields_the_event_loop_within_a_command_on_many_keys(
+    call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     client = Clients().client()
     client.together(("SET", "k1", 1), ("SET", "k2000", 1))
     counts = [calls_between_pauses(monkeypatch, *one) for one in ((runner, "size_of"), (workspace, "draft_of"))]

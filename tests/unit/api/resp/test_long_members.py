@@ -12,7 +12,7 @@ from tests.unit.isolated_sessions import SERIALISED, Clients
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", [SERIALISED, BucketProperties()], ids=["none", "siblings"])
-def test_many_long_members_make_no_huge_page(bucket, monkeypatch):
+def test_many_long_members_do_not_create_a_huge_page(bucket, monkeypatch):
     monkeypatch.setattr(partial_records, "PAGE_BYTES_MAX", 20 * SHORT_NAME_BYTES_MAX)
     clients, jobs = (
         Clients(3, bucket),

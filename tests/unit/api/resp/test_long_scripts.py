@@ -51,7 +51,7 @@ def delay(client: Client, jobs: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_many_due_jobs_are_promoted_once(nodes: int) -> None:
+def test_a_script_promotes_many_due_jobs_exactly_once(nodes: int) -> None:
     clients = Clients(nodes)
     workers, subscriber = [clients.client(1), clients.client(2)], clients.client(3)
     subscriber.call("SUBSCRIBE", "news")
@@ -81,7 +81,7 @@ def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pyte
 
 
 @pytest.mark.extended
-def test_others_wait_for_a_slow_script_and_continue_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_writers_wait_for_a_slow_script_and_continue_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
     clients, run_ms = Clients(3), 10_000
     world, workers = clients.cluster.world, [clients.client(node) for node in (1, 2, 3)]
     delay(workers[0], 400)
@@ -123,7 +123,7 @@ def test_a_script_with_many_undeclared_keys_needs_few_reruns(nodes: int) -> None
     assert answer(client, "MGET", "k1", "k200") == [b"1", b"200"]
 
 
-def test_a_few_undeclared_keys_need_no_rerun_unless_the_local_copy_is_stale() -> None:
+def test_a_script_with_a_few_undeclared_keys_is_rerun_only_if_the_local_copy_is_stale() -> None:
     clients = Clients(3)
     client, database = clients.client(), clients.servers[1].database
     clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
@@ -151,7 +151,7 @@ def test_a_wrong_guess_of_an_undeclared_keys_value_does_not_fail_a_script(astray
     assert "conflicts=none" in answer(client, "EVAL", real, 0, "a", "b", "plain:k")
 
 
-def test_other_scripts_run_during_a_long_one_and_see_nothing_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_scripts_run_during_a_long_one_and_do_not_see_its_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     clients, seen = Clients(), []
     long, other = clients.client(), clients.client()
     run = Scripts.run
@@ -223,7 +223,9 @@ def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: p
     assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
 
 
-def test_the_arguments_of_a_command_are_measured_before_they_are_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Lua holds a repeated string once."""
     called, reply_to = [], ScriptCalls.reply_to
     monkeypatch.setattr(ScriptCalls, "reply_to", lambda *given: called.append(1) or reply_to(*given))
@@ -275,11 +277,11 @@ def test_a_script_yields_the_event_loop_in_any_kind_of_computation(
     assert len(pauses) > 5
 
 
-def test_many_arguments_are_loaded_in_steps() -> None:
+def test_many_script_arguments_are_loaded_in_steps() -> None:
     assert answer(Clients().client(), "EVAL", "return {#ARGV, ARGV[5000]}", 0, *range(5_000)) == [5_000, b"4999"]
 
 
-def test_only_its_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_its_own_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
     pause = ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 20))
     clients = Clients()
@@ -299,7 +301,7 @@ def test_only_its_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyP
         assert not thread.is_alive()
 
 
-def test_the_commands_of_a_long_script_can_pause_after_select() -> None:
+def test_a_long_script_can_yield_after_select() -> None:
     client = Clients().client()
     script = COUNT + "redis.call('SELECT', 1) redis.pcall('SADD', 's', unpack(ARGV)) redis.call('COPY', 's', 't') "
     script += "local all = redis.pcall('SORT', 't') return all.err or #all"

@@ -77,7 +77,7 @@ def test_unpack_refuses_a_range_that_overflows(bounds):
         ("local function f(a, b, c, d, e) return '(a, b, c, d, ...)' end return f()", b"(a, b, c, d, ...)"),
     ],
 )
-def test_a_vararg_function_may_have_many_named_parameters(body, wanted):
+def test_a_lua_vararg_function_may_have_many_named_parameters(body, wanted):
     assert Clients().client().call("EVAL", body, 0) == wanted
 
 
@@ -148,7 +148,7 @@ def test_a_lua_state_is_freed_without_garbage_collection():
         gc.enable()
 
 
-def test_other_nodes_compile_a_script_only_to_run_it(monkeypatch):
+def test_other_nodes_compile_a_script_only_when_they_run_it(monkeypatch):
     clients, compiled, compile_script = Clients(3), [], sandbox.LuaSandbox.compile
     monkeypatch.setattr(sandbox.LuaSandbox, "compile", lambda *given: compiled.append(1) or compile_script(*given))
     digest = clients.client(1).call("SCRIPT", "LOAD", "return 7")
@@ -187,7 +187,7 @@ def test_a_result_conversion_that_exceeds_memory_fails_only_the_script(small_sta
 
 
 @pytest.mark.parametrize("convert", ["cjson.encode(t)", "cmsgpack.pack(t)", "cjson.decode(ARGV[1])"])
-def test_a_long_conversion_is_interrupted(convert, monkeypatch):
+def test_a_long_conversion_of_a_script_result_is_interrupted(convert, monkeypatch):
     state, ticks = sandbox.LuaSandbox(), count()
     script = state.compile(
         b"local t = {} for _ = 1, 14 do t = {t, t, t, t} end pcall(function() %b end)" % convert.encode()

@@ -49,7 +49,7 @@ def test_a_plan_is_shown_started_and_aborted() -> None:
     assert "nothing to abort" in session.error("KV.ABORT")
 
 
-def test_every_field_of_a_requested_change_reaches_the_store() -> None:
+def test_every_field_of_a_membership_change_reaches_the_store() -> None:
     session = Session()
     change = MembershipChange("replace", "n1", by="n5", stopped=True)
     session.call("KV.PLAN", msgspec.json.encode(change))
@@ -124,7 +124,7 @@ def test_redis_clients_see_the_replicas_that_serve_reads() -> None:
     assert ports(session) == {7401, 7402, 7403}
 
 
-def test_slots_follow_the_owners_that_serve_reads() -> None:
+def test_cluster_slots_follow_the_replicas_that_serve_reads() -> None:
     session = Session()
     for ring in (changing(session), next_stage(changing(session))):
         session.store.data.ring = ring

@@ -47,7 +47,7 @@ def clients() -> Clients:
     return Clients()
 
 
-def test_both_sides_increments_of_a_score_add_up(clients: Clients) -> None:
+def test_score_increments_on_both_sides_of_a_partition_add_up(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 100, "ada", 7, "grace")
     clients.part()
     assert clients.call(LEFT, "ZINCRBY", "board", 5, "ada") == b"105"

@@ -14,18 +14,18 @@ from quorate.data.types import strings
 from quorate.interface.store import MembershipChange
 from quorate.node.queries.notifications.expiries import ROWS
 from quorate.node.queries.notifications.service import LEASE_MS
-from tests.unit.api.resp.three_servers import Client, Servers
+from tests.unit.api.resp.three_servers import Client, RedisServers
 
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
 
 
-def subscriber(cluster: Servers, classes: str = "EA") -> Client:
+def subscriber(cluster: RedisServers, classes: str = "EA") -> Client:
     return cluster.client(2, f"CONFIG SET notify-keyspace-events {classes}", "PSUBSCRIBE __keyevent@*")
 
 
 @BOTH_KINDS
-def test_the_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any) -> None:
-    cluster = Servers(conflicts)
+def test_keyspace_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any) -> None:
+    cluster = RedisServers(conflicts)
     listener, writer = subscriber(cluster), cluster.client(1)
     for line in ("SET a:k 1 EX 100", "INCR n", "HSET h f 1", "HDEL h f", "KV.PUT p 1", "RENAME p q", "DEL q absent"):
         writer.call(line)
@@ -47,15 +47,15 @@ def test_the_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any
     ],
 )
 def test_a_message_does_not_overtake_the_events_of_earlier_writes(conflicts, node, lines):
-    cluster = Servers(conflicts)
+    cluster = RedisServers(conflicts)
     cluster.client(1, "CONFIG SET as_redis yes")
     listener = cluster.client(2, "CONFIG SET notify-keyspace-events EA", "PSUBSCRIBE *")
     cluster.client(node).send(*lines)
     assert listener.events() == ["set k", "done 1"]
 
 
-def test_writes_of_other_protocols_and_databases_have_events() -> None:
-    cluster = Servers()
+def test_writes_through_other_protocols_and_databases_publish_keyspace_events() -> None:
+    cluster = RedisServers()
     listener = cluster.client(2, "CONFIG SET notify-keyspace-events K$", "PSUBSCRIBE *")
     session = Session(Database(cluster.nodes[3], cluster.ports[3], cluster.ports[3], lambda: 0.5))
     cluster.call(lambda reply: session.run(strings.put(session, (b"b", b"k"), b"1"), reply))
@@ -63,8 +63,8 @@ def test_writes_of_other_protocols_and_databases_have_events() -> None:
     assert [one[2:] for one in listener.pushes()] == [[b"__keyspace@%d__:b:k" % number, b"set"] for number in (0, 4)]
 
 
-def test_transactions_that_race_publish_once_and_only_if_they_commit() -> None:
-    cluster = Servers()
+def test_racing_transactions_publish_their_events_once_and_only_if_they_commit() -> None:
+    cluster = RedisServers()
     listener, writers = subscriber(cluster), [cluster.client(node) for node in (1, 2, 3)]
     for writer in writers:
         writer.send(*["MULTI", "INCR a", "RPUSH b x", "EXEC"] * 4)
@@ -75,8 +75,8 @@ def test_transactions_that_race_publish_once_and_only_if_they_commit() -> None:
 
 
 @BOTH_KINDS
-def test_each_expiry_is_announced_once_and_only_at_its_time(conflicts: Any) -> None:
-    cluster = Servers(conflicts)
+def test_each_expiry_event_is_published_once_and_not_early(conflicts: Any) -> None:
+    cluster = RedisServers(conflicts)
     writer = cluster.client(1, "SET gone 1 PX 1", "SET older 1 PX 1500")
     listener = subscriber(cluster, "Ex")
     for line in ("SET short 1 PX 1", "SADD set m", "PEXPIRE set 300", "SET longer 1 PX 300", "PEXPIRE longer 2500"):
@@ -89,7 +89,7 @@ def test_each_expiry_is_announced_once_and_only_at_its_time(conflicts: Any) -> N
 
 
 def test_fields_of_a_hash_have_their_own_events() -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     listener = subscriber(cluster)
     cluster.client(1, "HSET h a 1 b 2", "HPEXPIRE h 300 FIELDS 1 a", "HPEXPIRE h 700 FIELDS 1 b")
     assert listener.events(1_000) == ["hset h", "hexpire h", "hexpire h", "hexpired h", "hexpired h", "del h"]
@@ -97,7 +97,7 @@ def test_fields_of_a_hash_have_their_own_events() -> None:
 
 @pytest.mark.extended
 def test_a_large_hash_announces_each_expiry_of_a_field() -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     writer = cluster.client(1, "HSET h " + " ".join(f"f{number} v" for number in range(3_000)))
     listener = subscriber(cluster)
     for number in (1, 2, 3):
@@ -108,7 +108,7 @@ def test_a_large_hash_announces_each_expiry_of_a_field() -> None:
 @pytest.mark.extended
 @BOTH_KINDS
 def test_expiry_events_survive_a_failure_and_a_restart_and_moved_keys_publish_none(conflicts: Any) -> None:
-    cluster = Servers(conflicts, anti_entropy=True)
+    cluster = RedisServers(conflicts, anti_entropy=True)
     listener, writer = subscriber(cluster), cluster.client(1)
     for number in range(30):
         writer.call(f"SET k{number} 1 PX {1_000 + 4_000 * (number % 2)}")
@@ -124,7 +124,7 @@ def test_expiry_events_survive_a_failure_and_a_restart_and_moved_keys_publish_no
 
 
 def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
-    cluster = Servers("siblings")
+    cluster = RedisServers("siblings")
     listener, writer = subscriber(cluster, "Ex"), cluster.client(1)
     for number in range(12):
         writer.call(f"SET k{number} 1 PX 1000")
@@ -134,8 +134,8 @@ def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
     assert listener.events(2_000) == []
 
 
-def test_nothing_is_kept_or_sent_after_the_last_subscriber_has_left() -> None:
-    cluster = Servers()
+def test_no_events_are_kept_or_sent_after_the_last_subscriber_has_left() -> None:
+    cluster = RedisServers()
     listener = subscriber(cluster)
     cluster.client(1, "SET k 1 EX 1000")
 
@@ -153,7 +153,7 @@ def test_nothing_is_kept_or_sent_after_the_last_subscriber_has_left() -> None:
 
 
 def test_the_notification_setting_is_validated_and_applies_to_all_nodes() -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     client = cluster.client(1, "CONFIG SET Notify-Keyspace-Events KEA")
     assert cluster.client(3).call("CONFIG GET notify-*") == [b"notify-keyspace-events", b"AKE"]
     for wrong in ("notify-keyspace-events En", "notify-keyspace-events E slowlog-max-len 1", "as_redis maybe"):
@@ -161,8 +161,8 @@ def test_the_notification_setting_is_validated_and_applies_to_all_nodes() -> Non
     assert client.call("CONFIG GET notify-*")[1] == b"AKE"
 
 
-def test_commands_announce_their_side_effects() -> None:
-    cluster = Servers()
+def test_commands_publish_events_for_their_side_effects() -> None:
+    cluster = RedisServers()
     writer = cluster.client(1, "CONFIG SET notify-keyspace-events EA", "XGROUP CREATE s g 0 MKSTREAM")
     listener = cluster.client(2, "PSUBSCRIBE __keyevent*")
     for line, expected in [

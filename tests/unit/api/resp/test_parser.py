@@ -65,7 +65,7 @@ def test_malformed_requests_are_refused(data: bytes, message: str) -> None:
     assert str(raised.value).startswith("Protocol error: ")
 
 
-def test_sizes_are_checked_against_the_whole_command() -> None:
+def test_the_size_limit_applies_to_the_whole_command() -> None:
     """Each argument is within the bound and all together are not; that is seen before the last one arrives."""
     fitting = command("a" * 30, "b" * 70)
     assert len(parse(fitting, bytes_max=100)) == 1

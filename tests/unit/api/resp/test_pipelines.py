@@ -34,7 +34,7 @@ def test_a_pipeline_has_a_bounded_number_of_requests_in_flight() -> None:
     assert session.connection.in_flight == 0
 
 
-def test_commands_on_many_keys_count_once_for_each_request() -> None:
+def test_a_multi_key_command_counts_once_for_each_of_its_requests() -> None:
     session = Session()
     session.store.mode = "held"
     keys = [f"k{i}" for i in range(limits.FAN_OUT_REQUESTS_MAX)]

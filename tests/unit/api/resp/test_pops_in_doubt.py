@@ -56,7 +56,7 @@ def test_an_undelivered_element_goes_to_one_other_client_after_marks_expire_and_
 
 
 @pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS])
-def test_a_write_that_arrives_after_its_client_has_left_pops_nothing(pop: tuple[Any, ...]) -> None:
+def test_a_pop_that_arrives_after_its_client_has_left_removes_nothing(pop: tuple[Any, ...]) -> None:
     cluster, worker, outage = begin(pop, done=False)
     worker.hang_up()
     outage.end()
@@ -100,7 +100,7 @@ PLAIN_POPS = {
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("pop", PLAIN_POPS)
 @pytest.mark.parametrize("done", [False, True])
-def test_a_pop_that_does_not_block_waits_for_its_outcome(pop: str, done: bool) -> None:
+def test_a_non_blocking_pop_waits_until_its_outcome_is_known(pop: str, done: bool) -> None:
     cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop])
     cluster.world.run(3_000)
     assert not worker.has_reply()
@@ -160,7 +160,7 @@ def test_undelivered_stream_entries_return_to_their_consumer_group() -> None:
 
 
 @pytest.mark.parametrize("done", [False, True])
-def test_getdel_waits_for_its_outcome(done: bool) -> None:
+def test_getdel_waits_until_its_outcome_is_known(done: bool) -> None:
     cluster, worker, outage = begin(("GETDEL", KEY), done, f"SET {KEY} job")
     cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not worker.has_reply()
@@ -169,7 +169,7 @@ def test_getdel_waits_for_its_outcome(done: bool) -> None:
 
 
 @pytest.mark.slow
-def test_getdel_drains_a_busy_counter() -> None:
+def test_repeated_getdels_drain_a_busy_counter_exactly() -> None:
     cluster = TransactionCluster()
     for at_ms in range(600):
         cluster.world.at(at_ms, lambda node=1 + at_ms % 3: cluster.client(node).send(("INCR", KEY)))
@@ -208,7 +208,7 @@ def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, 
 
 @pytest.mark.parametrize("done", [False, True])
 @pytest.mark.parametrize("outage_ms", [2_000, limits.ISOLATED_MS_MAX + 2_000])
-def test_other_transactions_wait_only_for_their_time_limit(done: bool, outage_ms: int) -> None:
+def test_transactions_without_pops_wait_only_for_their_time_limit(done: bool, outage_ms: int) -> None:
     cluster = TransactionCluster()
     worker, outage = cluster.client(1), Outage(cluster, done)
     worker.send(("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, "b:one", "b:two"))

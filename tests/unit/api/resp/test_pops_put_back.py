@@ -54,7 +54,9 @@ def size_after(cluster: RedisCluster, client: Session, size: str) -> Any:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
-def test_the_element_is_put_back_whenever_the_fault_begins(add, member, take, size, origin, strict, count) -> None:
+def test_an_undelivered_element_is_put_back_whenever_the_fault_begins(
+    add, member, take, size, origin, strict, count
+) -> None:
     cluster = tagged_cluster(f"strict={strict}")
     node = getattr(cluster, origin)
     members = " ".join(member.format(f"job{number}") for number in range(count))
@@ -76,7 +78,7 @@ def test_the_element_is_put_back_whenever_the_fault_begins(add, member, take, si
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("delay_ms", range(6))
-def test_the_node_keeps_the_element_through_a_long_partition(delay_ms: int) -> None:
+def test_a_node_keeps_an_undelivered_element_through_a_long_partition(delay_ms: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = leave_during(cluster, cluster.second, "SPOP @")
@@ -189,7 +191,7 @@ def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwh
     ],
 )
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_an_element_does_not_return_to_a_bucket_that_was_deleted(properties, add, take, is_deleted) -> None:
+def test_an_undelivered_element_is_not_put_back_into_a_deleted_bucket(properties, add, take, is_deleted) -> None:
     cluster = tagged_cluster(properties)
     node, transmit = cluster.fallback, cluster.transmit
     delete = partial(MembershipCluster.call, cluster, partial(cluster.nodes[cluster.first].delete_buckets, [b"b"]))

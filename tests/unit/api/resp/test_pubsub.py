@@ -108,7 +108,7 @@ def test_resp3_pushes_messages_between_replies() -> None:
     assert session.raw("UNSUBSCRIBE") == b">3\r\n$11\r\nunsubscribe\r\n$4\r\nnews\r\n:0\r\n"
 
 
-def test_a_message_never_comes_between_the_elements_of_an_array() -> None:
+def test_a_pushed_message_never_interrupts_an_array_reply() -> None:
     session = Session()
     writer = another_client(session)
     session.call("HELLO", 3)
@@ -213,7 +213,7 @@ def test_a_silent_subscriber_stays_connected() -> None:
     assert other.transport.aborted and not session.transport.closed
 
 
-def test_channels_belong_to_buckets_as_keys_do() -> None:
+def test_channels_need_the_rights_of_their_bucket_like_keys() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("catalog",), write=("carts*",)), "all": user(read=("*",))})
     session.call("AUTH", "shop", PASSWORD)

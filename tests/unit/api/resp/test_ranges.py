@@ -51,7 +51,7 @@ def test_a_page_continues_where_the_previous_one_ended() -> None:
     assert rest == [b"", names(3, 2)]
 
 
-def test_values_have_the_form_of_a_get_reply() -> None:
+def test_range_values_have_the_same_form_as_a_get_reply() -> None:
     session = stocked()
     session.call("KV.PUT", EVENTS[1], "beside", "CTX", "")
     _, entries = session.call("KV.RANGE", "events:{alice}", "TO", "03", "VALUES")
@@ -74,7 +74,7 @@ def test_values_have_the_form_of_a_get_reply() -> None:
         ),
     ],
 )
-def test_wrong_input_is_named(arguments: list[str], message: str) -> None:
+def test_invalid_range_arguments_are_named_in_the_error(arguments: list[str], message: str) -> None:
     session = Session()
     assert message in session.error("KV.RANGE", *arguments)
     assert session.store.requests == []

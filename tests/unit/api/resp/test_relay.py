@@ -25,12 +25,12 @@ def test_a_member_answers_a_relayed_command(name):
 
 
 @pytest.mark.parametrize("command", [b"GET k", b"KV.RELAY n1 KV.COMPACT START", b"KV.REPAIR START a b", b"KV.REPAIR x"])
-def test_other_commands_and_wrong_arguments_are_refused(command):
+def test_relay_refuses_other_commands_and_wrong_arguments(command):
     assert relayed(SmallCluster(3), "n2", command).startswith(b"-ERR")
 
 
 @pytest.mark.parametrize(("name", "level"), [("n9", 11), ("n2", 10)])
-def test_nothing_is_sent_to_an_unknown_or_older_member(name, level):
+def test_no_command_is_relayed_to_an_unknown_or_older_member(name, level):
     cluster = SmallCluster(3, level=level)
     assert relayed(cluster, name, b"KV.COMPACT START").kind == "caller"
     assert not any(isinstance(message, RelayAsk) for _, _, message in cluster.sent)

@@ -46,7 +46,7 @@ def test_this_files_command_lists_cover_every_command() -> None:
 
 
 @pytest.mark.parametrize("words", sorted(OPERATORS), ids=" ".join)
-def test_operators_commands_are_for_admins(words: tuple[str, ...]) -> None:
+def test_operator_commands_need_admin_rights(words: tuple[str, ...]) -> None:
     session = session_of()
     assert session.error(*words).startswith("NOPERM user 'shop' is no admin")
     assert session.store.requests == [] and not session.store.repaired and session.store.data.users
@@ -77,7 +77,7 @@ def test_keys_of_other_buckets_are_forbidden(words: tuple[str, ...]) -> None:
     assert answers[0].startswith("NOPERM user 'shop' may not ")
 
 
-def test_writing_includes_reading_and_reading_does_not_include_writing() -> None:
+def test_the_write_right_includes_reading_but_the_read_right_excludes_writing() -> None:
     session = session_of()
     assert session.call("SET", "carts-eu:alice", "milk") == b"OK"
     assert session.call("GET", "carts-eu:alice") == b"milk"
@@ -89,7 +89,7 @@ def test_writing_includes_reading_and_reading_does_not_include_writing() -> None
     assert session.error("GET", "carts-eu").startswith("NOPERM"), "this is a key of the bucket default"
 
 
-def test_listings_keep_to_the_buckets_of_a_user() -> None:
+def test_listings_show_only_the_buckets_that_a_user_may_read() -> None:
     session = session_of()
     admin = Session(server=session.server)
     admin.call("AUTH", "sesame")
@@ -103,7 +103,7 @@ def test_listings_keep_to_the_buckets_of_a_user() -> None:
         assert session.error(*words).startswith("NOPERM")
 
 
-def test_a_scan_cursor_is_good_for_its_user_only() -> None:
+def test_a_scan_cursor_works_only_for_the_user_who_got_it() -> None:
     """A cursor lies between two keys, whose names another user could find out by adding keys."""
     hr = session_of()
     hr.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
@@ -163,7 +163,7 @@ def test_commands_after_a_login_wait_for_it() -> None:
     assert session.transport.reading
 
 
-def test_a_command_that_waits_for_its_key_has_the_rights_of_its_sender() -> None:
+def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None:
     """That holds even if another user has logged in, or the client has logged out, before it starts."""
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
@@ -188,7 +188,7 @@ def test_a_command_that_waits_for_its_key_has_the_rights_of_its_sender() -> None
     assert session.error("GET", "carts:x").startswith("NOAUTH")
 
 
-def test_a_refused_set_does_not_replace_that_of_another_user() -> None:
+def test_a_refused_set_does_not_replace_the_queued_set_of_another_user() -> None:
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     session.store.mode = "held"
@@ -202,7 +202,7 @@ def test_a_refused_set_does_not_replace_that_of_another_user() -> None:
     assert done == [b"OK"] * 4 and str(refused).startswith("NOPERM")
 
 
-def test_hello_logs_in() -> None:
+def test_hello_can_authenticate_a_user() -> None:
     session = Session(password="sesame")
     session.server.logins.renew({"shop": SHOP})
     assert session.error("HELLO", 3, "AUTH", "shop", "wrong").startswith("WRONGPASS")
@@ -213,7 +213,7 @@ def test_hello_logs_in() -> None:
     assert session.error("GET", "carts:a").startswith("NOAUTH")
 
 
-def test_users_are_changed_by_admins() -> None:
+def test_only_admins_can_change_users() -> None:
     session = session_of("anna")
     digest = as_argument(hashed())
     change = json.dumps({"read": ["logs*"]})
@@ -268,7 +268,7 @@ def test_operators_actions_are_logged_with_their_result(caplog: pytest.LogCaptur
 @pytest.mark.parametrize(
     "name", [b":1:alice", b"carts\0:alice", b"carts" + b"x" * 60 + b":alice", b"default:carts:alice", b""]
 )
-def test_a_name_without_a_valid_bucket_needs_rights_to_the_default_one(name: bytes) -> None:
+def test_a_key_name_without_a_valid_bucket_needs_rights_to_the_default_bucket(name: bytes) -> None:
     """This also holds if a user's patterns cover the part before the colon, and that part was checked before."""
     session = session_of()
     assert isinstance(session.call("KV.KEYS", name.partition(b":")[0]), hiredis.ReplyError)

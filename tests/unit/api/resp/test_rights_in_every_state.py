@@ -159,7 +159,7 @@ MOVING = {
 
 
 @pytest.mark.parametrize("text", [*COPYING, *MOVING])
-def test_a_source_needs_the_right_to_read_and_a_changed_key_the_right_to_write(text: str) -> None:
+def test_a_source_key_needs_the_read_right_and_a_target_key_the_write_right(text: str) -> None:
     assert {one.split()[0].lower() for one in COPYING} == set(SOURCES)
     clients = Clients()
     clients.servers[1].logins.renew(USERS)

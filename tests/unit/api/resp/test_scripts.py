@@ -53,7 +53,7 @@ def test_a_script_that_was_loaded_through_one_node_runs_through_another() -> Non
     assert clients.client(3).call("EVALSHA", sha1(body), 0).startswith("NOSCRIPT")
 
 
-def test_the_number_and_size_of_scripts_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_and_size_of_cached_scripts_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SCRIPTS_MAX", 2)
     client = Clients().client()
     bodies = [f"return {number}" for number in range(3)]
@@ -110,7 +110,7 @@ until cursor == '0'
 return removed"""
 
 
-def test_a_script_deletes_what_it_scans_over_several_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_script_can_delete_the_keys_that_it_scans_over_several_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.api.resp.commands.script_calls._SCANNED_MIN", 2)
     client = Clients().client()
     client.call("MSET", *[part for number in range(25) for part in (f"pages:{number}", 1)], "other:c", 1)
@@ -201,7 +201,7 @@ def test_a_script_that_would_run_forever_is_ended_and_the_next_one_runs(endless:
         ("local all = {} while true do all[#all + 1] = redis.call('ECHO', ARGV[1] .. #all) end", [4 << 20]),
     ],
 )
-def test_large_data_ends_the_script_and_not_the_node(body: str, sizes: list[int]) -> None:
+def test_a_script_that_exceeds_its_memory_fails_without_ending_the_node(body: str, sizes: list[int]) -> None:
     """Lua ends the process if it has no memory for its arguments."""
     client = Clients().client()
     assert client.call("EVAL", body, 0, *[b"x" * size for size in sizes]).startswith("ERR ")
@@ -282,7 +282,7 @@ def test_common_lua_patterns_work_on_long_strings() -> None:
     assert evaluate("return ARGV[1]:find('needle', 1, true)", 0, "x" * 1_000_000 + "needle") == 1_000_001
 
 
-def test_other_threads_do_not_use_up_the_time_of_a_script() -> None:
+def test_other_threads_do_not_use_up_a_scripts_time_limit() -> None:
     sandbox = LuaSandbox()
     script = sandbox.compile(b"redis.call('wait') for place = 1, 1000 do end return 1")
 
@@ -309,7 +309,7 @@ def test_random_numbers_differ_between_script_calls_but_not_between_reruns_of_on
 PUBLISH = "local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) redis.call('INCR', 'other') return n"
 
 
-def test_a_script_publishes_once_however_often_it_runs() -> None:
+def test_a_script_publishes_once_however_often_it_is_rerun() -> None:
     clients = Clients(3)
     subscriber = clients.client(2)
     subscriber.call("SUBSCRIBE", "news")
@@ -368,7 +368,7 @@ def test_scripts_can_use_time_and_json() -> None:
         ),
     ],
 )
-def test_a_setting_of_cjson_lasts_for_one_script(setting: str, action: str, changed: object, usual: object) -> None:
+def test_a_cjson_setting_lasts_for_only_one_script(setting: str, action: str, changed: object, usual: object) -> None:
     client = Clients().client()
     assert client.call("EVAL", f"cjson.{setting} return {{pcall({action})}}", 0) == changed
     assert client.call("EVAL", f"return {{pcall({action})}}", 0) == usual

@@ -7,7 +7,7 @@ import pytest
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.rights import check_rights
 from quorate.metadata.users import Account, User
-from tests.unit.api.resp.three_servers import Servers
+from tests.unit.api.resp.three_servers import RedisServers
 from tests.unit.redis_cluster import drop
 from tests.unit.small_cluster import member
 
@@ -21,7 +21,7 @@ FAULTS = {
 
 @pytest.fixture
 def cluster():
-    servers = Servers(anti_entropy=True)
+    servers = RedisServers(anti_entropy=True)
     servers.run_until(lambda: not any(node.lacking() for node in servers.nodes.values()), "all nodes are ready")
     return servers
 
@@ -53,7 +53,7 @@ def test_the_other_nodes_announce_a_master_switch_once(cluster, fault):
     assert masters(cluster, 2, 3) == [address(2)] * 2
 
 
-def test_a_master_is_replaced_as_soon_as_its_connection_breaks(cluster):
+def test_the_sentinel_master_is_replaced_as_soon_as_its_connection_breaks(cluster):
     assert masters(cluster, 2, 3) == [address(1)] * 2
     cluster.kill(1)
     assert masters(cluster, 2, 3) == [address(2)] * 2

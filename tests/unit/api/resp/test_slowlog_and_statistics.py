@@ -23,7 +23,7 @@ def fields(session: Session, *sections: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
-def test_a_command_that_waits_for_replicas_is_logged() -> None:
+def test_a_command_that_waits_for_replicas_appears_in_the_slow_log() -> None:
     session = Session()
     session.call("SET", "carts:fast", "milk")
     session.store.mode = "held"
@@ -85,7 +85,7 @@ def test_the_reported_size_of_a_key_follows_its_contents() -> None:
     assert "MEMORY USAGE" in session.error("MEMORY", "STATS", "carts:a")
 
 
-def test_the_keyspace_has_only_buckets_that_the_user_may_read() -> None:
+def test_info_keyspace_lists_only_buckets_that_the_user_may_read() -> None:
     session = session_of()
     admin = Session(server=session.server)
     admin.call("AUTH", "sesame")
@@ -95,7 +95,7 @@ def test_the_keyspace_has_only_buckets_that_the_user_may_read() -> None:
     assert fields(session, "keyspace")["db0"].startswith("keys=1,")
 
 
-def test_keys_with_lifetimes_are_counted() -> None:
+def test_info_counts_the_keys_with_a_ttl() -> None:
     cluster = SmallCluster(4)
     for number, ttl_ms in enumerate((0, 60_000, 120_000)):
         cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"%d" % number, b"x", w=3, ttl_ms=ttl_ms)))
@@ -136,7 +136,7 @@ def test_any_node_reports_the_hot_and_large_keys_of_the_cluster() -> None:
     assert "key58" in [one.key for one in top.large_keys], "another replica takes over the search"
 
 
-def test_config_set_of_eviction_says_what_to_use_instead():
+def test_setting_an_eviction_policy_is_refused_with_an_alternative():
     client = Clients().client()
     for name, value in (("maxmemory", "100mb"), ("MAXMEMORY-POLICY", "allkeys-lru")):
         refusal = client.call("CONFIG", "SET", name, value)

@@ -32,7 +32,7 @@ def test_the_ranges_of_a_geo_search_cover_its_area_at_the_edges_of_the_map():
     assert inside > 500
 
 
-def test_a_search_reads_only_the_members_near_its_area(monkeypatch):
+def test_a_geo_search_reads_only_the_members_near_its_area(monkeypatch):
     client, rows, bounded = Clients().client(), [], members.bounded
     client.call("GEOADD", "map", *[part for n in range(900) for part in (n % 30, n // 30, n)])
     monkeypatch.setattr(members, "bounded", lambda found: (rows.append(row) or row for row in bounded(found)))
@@ -81,7 +81,7 @@ def test_another_client_is_answered_during_a_long_lcs():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("center", [(13, 52), (180, 84)])
-def test_a_search_with_a_count_measures_few_members_and_finds_the_best(center, monkeypatch):
+def test_a_geo_search_with_a_count_measures_few_members_and_finds_the_nearest(center, monkeypatch):
     client, random, measured, hits = Clients().client(), Random(1), [], geo._hits
     places = [
         ((center[0] + random.uniform(179, 181)) % 360 - 180, center[1] + random.uniform(-1, 1)) for _ in range(900)

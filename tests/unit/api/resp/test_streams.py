@@ -44,7 +44,7 @@ def with_group(client: Client) -> Client:
     return client
 
 
-def test_an_entry_wakes_all_readers_and_one_consumer_of_each_group() -> None:
+def test_a_new_stream_entry_wakes_all_readers_and_one_consumer_of_each_group() -> None:
     clients = Clients(4)
     producer = clients.client(4)
     producer.together(("XGROUP", "CREATE", KEY, "g", "$", "MKSTREAM"), ("XGROUP", "CREATE", KEY, "h", "$"))
@@ -59,7 +59,7 @@ def test_an_entry_wakes_all_readers_and_one_consumer_of_each_group() -> None:
         assert [client.replies(0) for client in woken] == [[[[KEY.encode(), [entry(number)]]]]] * len(woken)
 
 
-def test_consumers_that_wait_write_nothing() -> None:
+def test_blocked_stream_consumers_cause_no_writes() -> None:
     clients = Clients(3)
     producer = clients.client()
     for node in (1, 2):
@@ -93,7 +93,7 @@ def test_an_entry_that_cannot_be_delivered_goes_to_the_next_consumer(monkeypatch
     assert other.replies() == [[[KEY.encode(), [entry(1)]]]]
 
 
-def test_ids_grow_although_the_clock_of_a_node_is_behind() -> None:
+def test_stream_ids_increase_although_the_clock_of_a_node_is_behind() -> None:
     clients = Clients(3)
     clients.cluster.ports[2].skew_ms -= 400
     ids = [clients.client(node).call("XADD", KEY, "*", "n", 1) for node in (1, 2, 2, 3)]
@@ -190,7 +190,7 @@ def test_an_approximate_trim_removes_entries_in_multiples_of_100() -> None:
         (("XGROUP", "DESTROY", KEY, "g"), 1, 7, 0),
     ],
 )
-def test_large_removals_take_several_steps(
+def test_large_stream_removals_run_in_several_steps(
     command: tuple[Any, ...], reply: Any, length: int, pending: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = Clients().client()

@@ -42,7 +42,7 @@ def test_null_is_encoded_for_the_protocol_version() -> None:
     assert session.raw("MGET", "k") == b"*1\r\n_\r\n"
 
 
-def test_set_overwrites_what_its_coordinator_has_seen() -> None:
+def test_set_overwrites_the_values_that_its_coordinator_has_seen() -> None:
     session = Session()
     session.call("KV.PUT", "k", "one")
     session.call("KV.PUT", "k", "two")
@@ -134,7 +134,7 @@ def test_set_without_a_ttl_uses_the_buckets_ttl() -> None:
     assert [request.ttl_ms for request in session.store.requests] == [-1, 5000, 6000, 7, 0]
 
 
-def test_set_get_answers_the_old_value() -> None:
+def test_set_with_the_get_option_returns_the_old_value() -> None:
     session = Session()
     assert session.call("SET", "k", "one", "GET") is None
     assert session.call("SET", "k", "two", "GET", "EX", 10) == b"one"
@@ -189,7 +189,7 @@ def test_unsupported_options_are_refused(arguments: list[str], message: str) -> 
         ("SHUTDOWN", "quorate"),
     ],
 )
-def test_other_commands_of_redis_are_refused_with_the_reason(name: str, reason: str) -> None:
+def test_unsupported_redis_commands_are_refused_with_the_reason(name: str, reason: str) -> None:
     error = Session().error(name, "x", "y")
     assert error.startswith(f"ERR '{name}' is not supported: ")
     assert reason in error
@@ -284,7 +284,7 @@ def test_a_read_of_several_keys_that_fails_in_part_fails() -> None:
     assert session.error("EXISTS", "a", "b").startswith("UNAVAILABLE")
 
 
-def test_deleting_nothing_writes_nothing() -> None:
+def test_deleting_an_absent_key_writes_nothing() -> None:
     session = Session()
     assert session.call("DEL", "k") == 0
     assert session.call("GETDEL", "k") is None
@@ -315,7 +315,7 @@ def test_ttls_can_be_set_and_removed() -> None:
     assert session.call("TTL", "k") == -1
 
 
-def test_a_change_of_the_lifetime_writes_no_value() -> None:
+def test_a_ttl_change_does_not_rewrite_the_value() -> None:
     session = Session()
     session.call("KV.PUT", "k", "one")
     session.call("KV.PUT", "k", "two", "CTX", "")
@@ -327,7 +327,7 @@ def test_a_change_of_the_lifetime_writes_no_value() -> None:
     assert session.call("KV.GET", "k") == before
 
 
-def test_getex_answers_the_value_and_changes_its_lifetime() -> None:
+def test_getex_returns_the_value_and_changes_its_ttl() -> None:
     session = Session()
     assert session.call("GETEX", "k", "EX", 10) is None
     session.call("SET", "k", "v")
@@ -348,7 +348,7 @@ def test_getex_answers_the_value_and_changes_its_lifetime() -> None:
 
 
 @pytest.mark.parametrize("arguments", [["EXPIRE", "k", 10], ["PERSIST", "k"], ["GETEX", "k", "EX", 10]])
-def test_a_failed_change_of_the_lifetime_is_reported(arguments: list[Any]) -> None:
+def test_a_failed_ttl_change_is_reported(arguments: list[Any]) -> None:
     session = Session()
     session.call("SET", "k", "v", "EX", 100)
     session.store.fail_next = [FAILURE, Failure("unknown", "may be done")]
@@ -356,7 +356,7 @@ def test_a_failed_change_of_the_lifetime_is_reported(arguments: list[Any]) -> No
     assert session.error(*arguments) == "UNKNOWN may be done"
 
 
-def test_a_lifetime_in_the_past_deletes() -> None:
+def test_an_expiry_time_in_the_past_deletes_the_key() -> None:
     session = Session()
     for name, lifetime in [("EXPIRE", -1), ("PEXPIRE", 0), ("EXPIREAT", 1), ("PEXPIREAT", 1_699_999_999_999)]:
         session.call("SET", "k", "v")
@@ -402,7 +402,7 @@ def test_scan_lists_one_bucket_or_all_buckets() -> None:
     assert len(scan("TYPE", "string", "COUNT", 1_000_000)) == 51
 
 
-def test_scan_positions_are_bounded_and_the_oldest_is_forgotten() -> None:
+def test_stored_scan_cursors_are_bounded_and_the_oldest_is_dropped() -> None:
     session = Session()
     session.call("MSET", "a", 1, "b", 2)
     first, _ = session.call("SCAN", 0, "COUNT", 1)

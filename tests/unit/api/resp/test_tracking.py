@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.interface.notifications.messages import KeysChanged
 from quorate.net.messages import PeerMessage
 from tests.oracle.replies import Typed
-from tests.unit.api.resp.three_servers import Servers
+from tests.unit.api.resp.three_servers import RedisServers
 from tests.unit.resp_session import command
 from tests.unit.user_examples import PASSWORD, user
 
@@ -20,8 +20,8 @@ ON = "CLIENT TRACKING ON"
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_key_that_was_read_is_invalidated_once(conflicts: Any) -> None:
-    cluster = Servers(conflicts)
+def test_a_tracked_key_is_invalidated_once_after_it_was_read(conflicts: Any) -> None:
+    cluster = RedisServers(conflicts)
     reader, writer = cluster.client(1, ON), cluster.client(2)
     for write in (
         "SET a:k 1",
@@ -41,7 +41,7 @@ def test_a_key_that_was_read_is_invalidated_once(conflicts: Any) -> None:
 
 
 def test_expiries_scripts_flushes_and_bucket_deletes_send_invalidations() -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     writer = cluster.client(2, "SET early 1 PX 600", "SET b:k 1")
     reader = cluster.client(1, ON, "GET early", "EVAL_RO return(redis.call('get','undeclared')) 0")
     writer.call("EVAL redis.call('set','undeclared',1) 0")
@@ -56,7 +56,7 @@ def test_expiries_scripts_flushes_and_bucket_deletes_send_invalidations() -> Non
 
 @pytest.mark.parametrize(("mode", "choice", "told"), [("OPTIN", "YES", ["a", "c", "d"]), ("OPTOUT", "NO", ["b", "e"])])
 def test_client_caching_applies_to_the_next_command_or_transaction(mode: str, choice: str, told: list[str]) -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     reader, caching = cluster.client(1, f"{ON} {mode}"), f"CLIENT CACHING {choice}"
     reader.send(caching, "GET a", "GET b", caching, "MULTI", "PTTL c", "GET d", "EXEC", "GET e")
     reader.pushes()
@@ -65,7 +65,7 @@ def test_client_caching_applies_to_the_next_command_or_transaction(mode: str, ch
 
 
 def test_broadcast_tracking_honours_prefixes_and_noloop_skips_the_writer() -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     reader = cluster.client(1, f"{ON} BCAST PREFIX a: PREFIX b:x NOLOOP", "SET a:own 1", "MSET a:own 2 b:x 2")
     cluster.client(2, "SET a:1 1", "SET b:y 1", "SET b:x1 1")
     assert reader.invalidated() == ["a:1", "b:x1"]
@@ -79,7 +79,7 @@ def test_broadcast_tracking_honours_prefixes_and_noloop_skips_the_writer() -> No
 
 @pytest.mark.parametrize("node", [1, 3])
 def test_invalidations_are_redirected_to_a_client_of_any_node(node: int) -> None:
-    cluster = Servers()
+    cluster = RedisServers()
     target = cluster.client(node, "SUBSCRIBE __redis__:invalidate", resp3=False)
     reader = cluster.client(1, f"{ON} REDIRECT {target.connection.number}", "MGET a b")
     assert reader.call("CLIENT GETREDIR") == target.connection.number
@@ -92,8 +92,10 @@ def test_invalidations_are_redirected_to_a_client_of_any_node(node: int) -> None
 
 
 @pytest.mark.parametrize("loss", ["a dropped message", "a dead node", "a one-sided cut", "an unknown outcome"])
-def test_the_cache_is_emptied_if_an_invalidation_may_be_lost(loss: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Servers()
+def test_the_client_cache_is_flushed_if_an_invalidation_may_have_been_lost(
+    loss: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = RedisServers()
     reader, writer, transmit = cluster.client(1, ON, "GET k"), cluster.client(3), cluster.transmit
 
     def lossy(sender: int, target: int, message: PeerMessage) -> None:
@@ -116,7 +118,7 @@ def test_the_cache_is_emptied_if_an_invalidation_may_be_lost(loss: str, monkeypa
 
 
 def test_a_write_that_reaches_the_replicas_late_sends_a_second_invalidation() -> None:
-    cluster = Servers("siblings", size=5)
+    cluster = RedisServers("siblings", size=5)
     replicas, others = cluster.preference_list(b"k")
     reader, writer = cluster.client(replicas[0], ON), cluster.client(others[0])
     cluster.isolate(*others)
@@ -129,7 +131,7 @@ def test_a_write_that_reaches_the_replicas_late_sends_a_second_invalidation() ->
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_no_stale_value_stays_cached_while_reads_and_writes_race(conflicts: Any) -> None:
-    cluster, random = Servers(conflicts), Random(1)
+    cluster, random = RedisServers(conflicts), Random(1)
     reader, writers = cluster.client(1, ON), [cluster.client(node) for node in (1, 2, 3)]
     for number in range(40):
         random.choice(writers).send(f"SET k {number}")
@@ -141,17 +143,17 @@ def test_no_stale_value_stays_cached_while_reads_and_writes_race(conflicts: Any)
         assert is_invalidated or (last[0] if isinstance(last, list) else last) == b"%d" % number
 
 
-def test_the_oldest_keys_are_invalidated_at_the_limit_of_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_tracked_keys_are_invalidated_at_the_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRACKED_BYTES_MAX", 5 * limits.KEY_IN_USE_BYTES)
-    cluster = Servers()
+    cluster = RedisServers()
     reader = cluster.client(1, ON, "MGET a b c d")
     assert reader.invalidated() == ["a", "b"]
     reader.call("RESET")
     assert not cluster.servers[1].tracking.readers
 
 
-def test_a_user_learns_nothing_of_other_buckets_or_other_users_clients() -> None:
-    cluster = Servers()
+def test_tracking_reveals_nothing_about_other_buckets_or_other_users_clients() -> None:
+    cluster = RedisServers()
     admin = cluster.client(1)
     cluster.servers[1].logins.renew({"ann": user(read=("a",))})
     broadcast, plain = cluster.client(1), cluster.client(1)
@@ -165,7 +167,7 @@ def test_a_user_learns_nothing_of_other_buckets_or_other_users_clients() -> None
 
 
 def test_contradictory_options_are_refused() -> None:
-    client = Servers(size=1).client(1)
+    client = RedisServers(size=1).client(1)
     for options in ("PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "BCAST PREFIX a PREFIX ab", "REDIRECT x", "SOON"):
         assert client.call(f"{ON} {options}").word == "ERR"
     assert client.call("CLIENT CACHING YES").word == "ERR"

@@ -15,7 +15,7 @@ def new_session(**options: object) -> Session:
     return session
 
 
-def test_a_conflict_writes_nothing_and_returns_the_keys_values() -> None:
+def test_a_conflict_writes_nothing_and_returns_the_current_values() -> None:
     session = new_session()
     old = session.call("KV.PUT", "carts:a", "1")
     new = session.call("KV.PUT", "carts:a", "2")
@@ -39,7 +39,7 @@ def test_only_one_of_two_transactions_with_write_skew_commits() -> None:
 @pytest.mark.parametrize(
     "clause", [("IF", "carts:a"), ("GET", "carts:a"), ("PUT", "carts:a", "", "", -2), ("DEL",), ("DEL", "always:k")]
 )
-def test_a_bad_clause_writes_nothing(clause: tuple[str | int, ...]) -> None:
+def test_a_transaction_with_an_invalid_clause_writes_nothing(clause: tuple[str | int, ...]) -> None:
     session = new_session()
     assert session.error("KV.TRANSACT", "PUT", "carts:b", "x", "", -1, *clause).startswith("ERR")
     assert session.call("EXISTS", "carts:b") == 0

@@ -74,7 +74,7 @@ def until_acknowledged(clients: Clients, node: int, *commands: tuple[Any, ...]) 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", WRITES)
-def test_a_chain_of_blocked_moves_has_happened_when_the_push_is_acknowledged(write: str) -> None:
+def test_a_chain_of_blocked_moves_completes_before_the_push_is_acknowledged(write: str) -> None:
     clients = Clients(4)
     for pusher, first, second in [(1, 1, 1), (2, 3, 4), (3, 4, 3), (4, 2, 2)]:
         movers = [
@@ -137,7 +137,7 @@ def test_blocked_clients_cost_little_however_many_there_are() -> None:
     assert gets["ok"] - before <= 3
 
 
-def test_a_client_waits_through_the_loss_of_the_replica_that_has_its_watch() -> None:
+def test_a_blocked_client_survives_the_loss_of_the_replica_that_holds_its_watch() -> None:
     clients = Clients(4)
     coordinator = clients.cluster.nodes[1].coordinator
     replica = coordinator.place(coordinator.view.bucket(b"default"), b"default", b"jobs")[1].read_replicas[0]

@@ -11,7 +11,7 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, command
 
 
-class Servers(MembershipCluster):
+class RedisServers(MembershipCluster):
     def __init__(self, conflicts: Any = "none", size: int = 3, **more: Any) -> None:
         super().__init__(size, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), **more)
         self.servers = {node: server_of(self, node) for node in self.nodes}
@@ -28,7 +28,7 @@ class Servers(MembershipCluster):
 
 
 class Client:
-    def __init__(self, cluster: Servers, node: int) -> None:
+    def __init__(self, cluster: RedisServers, node: int) -> None:
         self._cluster, self._transport, self._parser = cluster, FakeTransport(), Replies()
         self.connection = cluster.servers[node].connect()
         self.connection.connection_made(self._transport)

@@ -12,14 +12,14 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
-from tests.unit.cli.scripted_cluster import Cluster, bulk, steady, under_way
+from tests.unit.cli.scripted_cluster import ScriptedCluster, bulk, in_progress, steady
 
 ONE = BucketProperties(n=1, r=1, w=1)
 THREE = BucketProperties()
 CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 3, "r": 2, "w": 2}}
 
 
-class Buckets(Cluster):
+class ScriptedBuckets(ScriptedCluster):
     """Answers queries and changes of one bucket. It sends the answers in `told` in order, and repeats the last."""
 
     def __init__(self) -> None:
@@ -41,19 +41,19 @@ class Buckets(Cluster):
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedBuckets]:
     monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
-    found = Buckets()
+    found = ScriptedBuckets()
     yield found
     for node in found.nodes:
         node.close()
 
 
-def call(cluster: Buckets, *arguments: str) -> int:
+def call(cluster: ScriptedBuckets, *arguments: str) -> int:
     return run(["bucket", *arguments, "--node", cluster.nodes[0].address])
 
 
-def test_an_applied_change_is_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(cluster, "set", "carts", "ttl=9", "durability=os") == 0
     assert cluster.nodes[0].commands == [[b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]]
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
@@ -63,8 +63,8 @@ def test_an_applied_change_is_shown(cluster: Buckets, capfd: pytest.CaptureFixtu
     ("value", "text"),
     [("lww", "keep only the latest one"), ("siblings", "are kept from now on"), ("none", "keep only the latest one")],
 )
-def test_the_effect_on_siblings_is_explained(
-    value: str, text: str, cluster: Buckets, capfd: pytest.CaptureFixture[str]
+def test_a_bucket_change_explains_its_effect_on_siblings(
+    value: str, text: str, cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert call(cluster, "set", "carts", f"conflicts={value}") == 0
     assert text in capfd.readouterr().err
@@ -81,7 +81,7 @@ def test_the_effect_on_siblings_is_explained(
     ],
 )
 def test_siblings_are_dropped_only_after_confirmation(
-    arguments: list[str], answers: list[str], changes: bool, cluster: Buckets, monkeypatch: pytest.MonkeyPatch
+    arguments: list[str], answers: list[str], changes: bool, cluster: ScriptedBuckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = answers.copy()
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
@@ -91,28 +91,32 @@ def test_siblings_are_dropped_only_after_confirmation(
     assert not left
 
 
-def test_the_command_waits_for_a_change_that_moves_data(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_waits_for_a_change_that_moves_data(
+    cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.told = [ONE.with_pending_change(THREE), THREE.with_pending_change(THREE)]
-    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), under_way(3, "p", "read new", left=0), steady(4)]
+    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), in_progress(3, "p", "read new", left=0), steady(4)]
     assert call(cluster, "set", "carts", "n=3") == 0
     assert capfd.readouterr().out.startswith("n=3\n")
     assert len(cluster.sent(b"KV.BUCKET")) == 2
 
 
 @pytest.mark.parametrize(("last", "patience_s", "code"), [({"ring_version": 4}, 60.0, 0), ({}, 0.0, 6)])
-def test_conflicts_none_is_a_success_only_when_every_member_uses_it(
-    last: dict[str, int], patience_s: float, code: int, cluster: Buckets, monkeypatch: pytest.MonkeyPatch
+def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
+    last: dict[str, int], patience_s: float, code: int, cluster: ScriptedBuckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
     none = BucketProperties(conflicts="none", strict=True)
     cluster.told = [THREE.with_pending_change(none), none.with_pending_change(none)]
-    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(4)]
+    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
     assert call(cluster, "set", "carts", "conflicts=none") == code
     assert code or len(cluster.sent(b"KV.STATUS")) == 3
 
 
-def test_no_wait_prints_the_future_properties(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_no_wait_option_prints_the_pending_properties(
+    cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.told = [ONE.with_pending_change(THREE)]
     assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
@@ -120,21 +124,23 @@ def test_no_wait_prints_the_future_properties(cluster: Buckets, capfd: pytest.Ca
     assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 once the data has moved" in said.err
 
 
-def test_an_aborted_change_is_reported_as_a_failure(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_an_aborted_change_is_reported_as_a_failure(
+    cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.told = [ONE.with_pending_change(THREE), ONE.with_pending_change(ONE)]
-    cluster.transfers = [under_way(2, "p", buckets=[CHANGE]), steady(3)]
+    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 1
     assert "was aborted" in capfd.readouterr().err
 
 
-def test_the_command_waits_for_another_change_but_fails_on_wrong_input(
-    cluster: Buckets, capfd: pytest.CaptureFixture[str]
+def test_the_command_waits_for_another_change_in_progress_but_fails_on_invalid_input(
+    cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.told = [f"{PLAN_RUNNING_TEXT} p is under way", THREE.with_pending_change(THREE)]
-    cluster.transfers = [under_way(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
+    cluster.transfers = [in_progress(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
     assert call(cluster, "set", "carts", "n=3") == 0
     assert "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2" in capfd.readouterr().err
-    cluster.told, cluster.transfers = ["n must be a whole number"], [under_way(2, "p")]
+    cluster.told, cluster.transfers = ["n must be a whole number"], [in_progress(2, "p")]
     assert call(cluster, "set", "carts", "n=many") == 1
     assert "n must be a whole number" in capfd.readouterr().err
 
@@ -142,12 +148,12 @@ def test_the_command_waits_for_another_change_but_fails_on_wrong_input(
 @pytest.mark.parametrize(
     "arguments", [["set", "carts"], ["set", "carts", "n"], ["show"], ["show", "carts", "--defaults"], ["set", "n=3"]]
 )
-def test_wrong_usage_is_refused_before_any_request(cluster: Buckets, arguments: list[str]) -> None:
+def test_wrong_usage_is_refused_before_any_request(cluster: ScriptedBuckets, arguments: list[str]) -> None:
     assert call(cluster, *arguments) == 2
     assert cluster.nodes[0].commands == []
 
 
-def test_the_defaults_are_shown(cluster: Buckets, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_defaults_are_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
     assert call(cluster, "show", "--defaults", "--json") == 0
     assert json.loads(capfd.readouterr().out)["n"] == 3
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS"]]

@@ -94,7 +94,7 @@ def test_a_bulk_load_falls_back_to_puts_unless_all_replicas_get_their_block(obst
 
 
 @pytest.mark.parametrize("rows", [b"\xc1", [(b"k" * 100_000, b"v", b"", None)], [(b"k", b"v", b"", -1)], [b"k"]])
-def test_a_bad_block_is_refused(rows: Any) -> None:
+def test_a_bulk_load_refuses_an_invalid_block(rows: Any) -> None:
     load = Load(MembershipCluster(1))
     packed = rows if isinstance(rows, bytes) else msgspec.msgpack.encode(rows)
     for words in (("ROWS", "b", load.staged, 1, 1), ("CHECK", "b", load.staged)):

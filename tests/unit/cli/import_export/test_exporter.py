@@ -55,7 +55,7 @@ class FakeSource:
             self.running -= 1
 
 
-def test_an_export_has_every_key_and_reads_few_at_a_time() -> None:
+def test_an_export_has_every_key_and_reads_only_a_few_at_a_time() -> None:
     async def export(source: FakeSource) -> list[bytes]:
         pages: list[int] = []
         lines = [line async for line in Exporter(source, RetryWindow(), 5, pages.append).lines()]

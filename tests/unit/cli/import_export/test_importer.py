@@ -24,7 +24,7 @@ from quorate.cli.import_export.rows import Rejected, open_rows
 from tests.sampling import examples
 
 
-class Cut(Exception):
+class Killed(Exception):
     """The importer's process is killed here."""
 
 
@@ -107,12 +107,12 @@ def test_an_import_can_be_interrupted_anywhere_and_resumed(
     stored = FakeSink()
     for cut, saved in [*cuts, (0, True)]:
         before = (folder / "journal").read_bytes() if (folder / "journal").exists() else None
-        sink = FakeSink({cut: Cut()} if cut else None)
+        sink = FakeSink({cut: Killed()} if cut else None)
         sink.rows, sink.operations = stored.rows, stored.operations
         try:
             journal = run_import(folder, body, sink)
             break
-        except Cut:
+        except Killed:
             if not saved and before is not None:
                 # Killed before the journal was written again, though rows were stored and reported since.
                 (folder / "journal").write_bytes(before)
@@ -152,8 +152,8 @@ def test_an_interrupted_import_of_an_export_repeats_no_sibling(tmp_path: Path) -
     now_ms = int(time.time() * 1000)
     siblings = [Value(b"one", "", 0), Value(b"one", "", 0), Value(b"two", "text/plain", now_ms + 60_000)]
     body = write_line(b"\xff", siblings) + write_line(b"k", [Value(b"v", "", 0)])
-    sink = FakeSink({3: Cut()})
-    with pytest.raises(Cut):
+    sink = FakeSink({3: Killed()})
+    with pytest.raises(Killed):
         run_import(tmp_path, body, sink, key=None, concurrency=1)
     assert len(sink.rows[b"\xff"]) == 3
     again = FakeSink()
@@ -264,7 +264,7 @@ def test_operation_ids_have_nineteen_digits_and_tell_values_apart() -> None:
     assert all(len(str(each)) == 19 and each < 2**63 for each in ids)
 
 
-def test_a_user_who_may_not_write_the_bucket_gets_one_error_and_no_rejected_rows(tmp_path: Path) -> None:
+def test_a_user_who_may_not_write_the_bucket_gets_one_error_instead_of_rejected_rows(tmp_path: Path) -> None:
     with pytest.raises(Forbidden, match="may not write"):
         run_import(tmp_path, sample(20, set()), FakeSink({1: Forbidden("user 'shop' may not write bucket 'b'")}))
     assert rejected_lines(tmp_path) == []
@@ -278,7 +278,9 @@ def test_an_import_that_is_refused_before_its_first_row_does_not_block_another(t
 
 
 @pytest.mark.parametrize("earlier", [{}, {1: OutcomeUnknown("lost")}], ids=["stored", "unknown"])
-def test_a_refusal_keeps_the_journal_if_a_row_may_be_stored(tmp_path: Path, earlier: dict[int, Exception]) -> None:
+def test_a_refused_import_keeps_its_journal_if_a_row_may_have_been_stored(
+    tmp_path: Path, earlier: dict[int, Exception]
+) -> None:
     body = sample(20, set())
     for faults in ({**earlier, 2: Forbidden("no")}, {1: Forbidden("no")}):
         with pytest.raises(Forbidden):

@@ -74,7 +74,7 @@ def test_replies_in_flight_are_bounded():
 
 
 @pytest.mark.parametrize("sizes", [[MIB // 2] * 50, [10] * 20_000 + [MIB // 2] * 50, [MIB // 2] * 50 + [10] * 20_000])
-def test_pages_stay_small_wherever_the_large_elements_are(sizes):
+def test_pages_read_from_redis_stay_small_wherever_the_large_elements_are(sizes):
     pace, done, pages = PageSizer(left=len(sizes), left_bytes=sum(sizes)), 0, []
     while page := sizes[done : done + pace.count]:
         pages.append(sum(page))

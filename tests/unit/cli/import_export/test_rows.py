@@ -84,7 +84,7 @@ def test_a_byte_order_mark_is_not_part_of_the_first_row() -> None:
     assert summary(read_csv(b"\xef\xbb\xbfid,x\na,1\n")) == [(2, "a")]
 
 
-def test_csv_rows_become_objects() -> None:
+def test_csv_rows_are_imported_as_json_objects() -> None:
     first, second = read_csv('id,name\r\na,"Al\nice, ""A"""\nb,Bé\n')
     assert isinstance(first, Row)
     assert isinstance(second, Row)
@@ -117,7 +117,7 @@ def test_a_csv_without_a_proper_header_is_refused(text: str, message: str) -> No
         read_csv(text)
 
 
-def test_an_export_is_recognised_and_other_files_need_the_name_of_their_key_field() -> None:
+def test_an_export_file_is_recognised_and_other_files_need_a_key_field_option() -> None:
     line = write_line(b"a", [Value(b"x", "", 0)])
     for key_field in (None, "key"):
         (row,) = open_rows(Path("f.csv"), io.BytesIO(line), key_field)

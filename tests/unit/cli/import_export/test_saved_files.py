@@ -87,13 +87,15 @@ def test_a_pipe_is_read_like_a_file() -> None:
         (b"REDIS0011\xfa", "redis://", None),
     ],
 )
-def test_an_ambiguous_file_is_refused(tmp_path: Path, data: bytes, advice: str, layout: dict[str, Any] | None) -> None:
+def test_a_file_with_an_ambiguous_encoding_is_refused(
+    tmp_path: Path, data: bytes, advice: str, layout: dict[str, Any] | None
+) -> None:
     with pytest.raises(CallerError, match=advice):
         read(tmp_path / "rows", data)
     assert layout is None or read(tmp_path / "rows", data, **layout) == ROWS
 
 
-def test_files_that_earlier_releases_read_keep_their_rows(tmp_path: Path) -> None:
+def test_files_that_earlier_releases_could_read_still_give_the_same_rows(tmp_path: Path) -> None:
     path = tmp_path / "rows.csv"
     assert read(path, b'sku,note\na ," x\ry"\n') == [{"sku": "a ", "note": " x\ry"}]
     assert read(path, b"sku, note\na, x\n", trim=False) == [{"sku": "a", " note": " x"}]

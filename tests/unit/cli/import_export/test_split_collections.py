@@ -81,19 +81,19 @@ def copied(tmp_path, kind, members, lost=-1, consumers=("ann",)):
 
 @pytest.mark.parametrize("kind", WRITES)
 @pytest.mark.parametrize("lost", [-1, 2])
-def test_a_collection_is_divided_until_its_parts_fit(tmp_path, kind, lost):
+def test_a_large_collection_is_split_until_its_parts_fit(tmp_path, kind, lost):
     members = [random.randbytes(500) + 'é"\\'.encode() + b"x" * 15_000 for _ in range(11)]
     original, copy = copied(tmp_path, kind, members, lost)
     assert len(original) > 6 * LIMIT and copy == original
 
 
 @pytest.mark.parametrize("kind", WRITES)
-def test_the_largest_binary_member_arrives(tmp_path, kind):
+def test_the_largest_binary_member_can_be_imported(tmp_path, kind):
     original, copy = copied(tmp_path, kind, [b"\xff" * LIMIT, b"\0" * LIMIT])
     assert len(original) > 12 * LIMIT and copy == original
 
 
-def test_the_pending_entries_of_a_stream_are_divided(tmp_path):
+def test_the_pending_entries_of_a_large_stream_are_split_into_parts(tmp_path):
     original, copy = copied(tmp_path, "stream", [b"x"] * 20, consumers=("a" * 5_000, "b" * 5_000, "idle"))
     assert len(original) > 12 * LIMIT and copy == original
 

@@ -92,7 +92,7 @@ def test_a_file_whose_rows_would_be_invisible_in_the_table_is_refused(target, ta
         added(target(table), "f", body, key_field)
 
 
-def test_the_export_of_a_table_needs_a_bucket_that_can_hold_one(target):
+def test_a_table_export_can_be_imported_only_into_a_bucket_that_can_hold_a_table(target):
     body = export_of(TABLE)
     assert len(added(target(None), "f", body)) == len(added(target(), "f", body)) == 2
     assert len(added(target(), "f", body.splitlines()[0])) == 1

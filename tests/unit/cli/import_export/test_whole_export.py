@@ -73,7 +73,7 @@ class SimulatedAccess:
 
 
 @pytest.mark.extended
-def test_a_lost_snapshot_is_replaced_by_one_at_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_replaces_a_lost_snapshot_with_one_at_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
     scene, reads = SimulatedAccess(monkeypatch), count()
 
     def meanwhile(words: tuple[Any, ...]) -> None:

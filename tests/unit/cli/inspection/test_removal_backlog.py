@@ -10,7 +10,7 @@ def lines(**backlogs: int) -> list[str]:
     return problems_of({"seen_by": "n1", "members": [*members, {"name": "older", "report": {"sweep": {}}}]})
 
 
-def test_a_backlog_is_shown_with_its_size_and_its_nodes() -> None:
+def test_status_shows_the_removal_backlog_with_its_size_and_its_nodes() -> None:
     (line,) = lines(n1=30_000, n2=0, n3=12_000)
     assert "42,000" in line and "n1, n3" in line
 

@@ -52,7 +52,7 @@ def test_a_node_without_workers_is_shown_unchanged() -> None:
     ]  # fmt: skip
 
 
-def test_workers_shares_are_summed_and_the_worst_value_is_shown() -> None:
+def test_a_hosts_row_sums_its_workers_shares_and_shows_their_worst_values() -> None:
     behind = {"all_compared_within_s": 90, "compared": 8, "partitions": 8}
     workers = [
         member("n1.1", 7401, 10, **requests(5, 1, 0.5)),

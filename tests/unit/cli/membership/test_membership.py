@@ -16,7 +16,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
 from tests.free_ports import held_port
-from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, Cluster, bulk, call, steady, under_way
+from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, ScriptedCluster, bulk, call, in_progress, steady
 
 
 @pytest.fixture
@@ -30,7 +30,9 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return answers
 
 
-def test_plan_only_shows_the_plan_and_changes_nothing(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_plan_only_shows_the_plan_and_changes_nothing(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert call(cluster, "join", "n4", "--plan-only") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
@@ -48,7 +50,7 @@ def test_plan_only_shows_the_plan_and_changes_nothing(cluster: Cluster, capfd: p
     assert json.loads(capfd.readouterr().out)["id"] == "p1"
 
 
-def test_a_plan_that_cannot_finish_is_not_started(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_plan_that_cannot_finish_is_not_started(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.blocked = ["n1: not answering, and this change needs data from it. Start it first"]
     assert call(cluster, "replace", "n1", "--by", "n9", "--yes") == 1
     assert f"nothing was changed. {cluster.blocked[0]}" in capfd.readouterr().err
@@ -70,29 +72,38 @@ def test_a_plan_that_cannot_finish_is_not_started(cluster: Cluster, capfd: pytes
     ],
 )
 def test_each_membership_command_requests_the_matching_change(
-    cluster: Cluster, arguments: list[str], change: dict[str, Any]
+    cluster: ScriptedCluster, arguments: list[str], change: dict[str, Any]
 ) -> None:
     assert call(cluster, *arguments, "--plan-only") == 0
     ((_, body),) = cluster.sent(b"KV.PLAN")
     assert json.loads(body) == change
 
 
-def test_a_plan_is_begun_and_followed_to_its_end(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1", left=0), under_way(3, "p1", "read new"), steady(4)]
+def test_a_membership_command_starts_a_plan_and_follows_it_to_its_end(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.after_commit = [
+        in_progress(2, "p1"),
+        in_progress(2, "p1", left=0),
+        in_progress(3, "p1", "read new"),
+        steady(4),
+    ]
     assert call(cluster, "join", "n4", "--yes") == 0
     assert cluster.commits == [b"p1"]
     assert "done: n4 joins (ring version 4)" in capfd.readouterr().out
 
 
-def test_with_json_only_the_final_document_is_printed(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+def test_with_json_only_the_final_document_is_printed(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     assert call(cluster, "join", "n4", "--yes", "--json") == 0
     assert json.loads(capfd.readouterr().out) == steady(4)
 
 
 @pytest.mark.parametrize("arguments", [["join", "n4"], ["force", "--lost", "n2"], ["join", "n4", "--json"]])
 def test_a_missing_terminal_for_the_prompt_is_a_usage_error_and_nothing_is_sent(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], arguments: list[str], monkeypatch: pytest.MonkeyPatch
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], arguments: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert call(cluster, *arguments) == 2
@@ -101,7 +112,7 @@ def test_a_missing_terminal_for_the_prompt_is_a_usage_error_and_nothing_is_sent(
 
 
 def test_nothing_starts_without_confirmation(
-    cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     terminal.append("n")
     assert call(cluster, "join", "n4") == 1
@@ -114,18 +125,20 @@ def test_nothing_starts_without_confirmation(
 
 
 def test_an_aborted_plan_is_distinguished_from_a_completed_one(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [under_way(2, "p1"), steady(3)]
+    cluster.after_commit = [in_progress(2, "p1"), steady(3)]
     cluster.names_after = ["n1", "n2", "n3"]
     assert call(cluster, "join", "n4", "--yes") == 1
     assert "plan p1 was aborted" in capfd.readouterr().err
 
 
-def test_the_command_waits_for_a_change_in_progress(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.transfers = [under_way(2, "other"), under_way(3, "other", "read new"), steady(4)]
+def test_the_command_waits_for_a_change_in_progress(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster.transfers = [in_progress(2, "other"), in_progress(3, "other", "read new"), steady(4)]
     cluster.version = 4
-    cluster.after_commit = [under_way(5, "p4"), steady(7)]
+    cluster.after_commit = [in_progress(5, "p4"), steady(7)]
     assert call(cluster, "join", "n4", "--yes") == 0
     out, err = capfd.readouterr()
     assert "plan other is in progress: n4 joins (ring version 2); waiting for it to finish" in err
@@ -134,9 +147,9 @@ def test_the_command_waits_for_a_change_in_progress(cluster: Cluster, capfd: pyt
 
 
 def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [under_way(4, "p2"), steady(6)]
+    cluster.after_commit = [in_progress(4, "p2"), steady(6)]
     plan = cluster.plan
 
     def overtaken(command: list[bytes]) -> bytes:
@@ -151,10 +164,10 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_a_competing_change_is_reported_as_the_cause_even_if_the_node_sees_it_late(cluster: Cluster) -> None:
+def test_a_competing_change_is_reported_as_the_cause_even_if_the_node_sees_it_late(cluster: ScriptedCluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
-    cluster.after_commit = [under_way(4, "p3"), steady(6)]
-    cluster.transfers = [steady(1), steady(1), under_way(2, "other"), under_way(2, "other"), steady(3)]
+    cluster.after_commit = [in_progress(4, "p3"), steady(6)]
+    cluster.transfers = [steady(1), steady(1), in_progress(2, "other"), in_progress(2, "other"), steady(3)]
     begin = cluster.commit
 
     def refuse_once(command: list[bytes]) -> bytes:
@@ -168,7 +181,7 @@ def test_a_competing_change_is_reported_as_the_cause_even_if_the_node_sees_it_la
 
 
 def test_a_permanently_refused_commit_ends_the_command(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "CHANGE_SEEN_WITHIN_S", 0.0)
     cluster.commit = lambda command: b"-ERR no candidate 'n4' any more\r\n"  # type: ignore[method-assign]
@@ -176,28 +189,32 @@ def test_a_permanently_refused_commit_ends_the_command(
     assert "no candidate" in capfd.readouterr().err
 
 
-def test_the_command_follows_a_plan_that_has_already_begun(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_command_follows_a_plan_that_has_already_begun(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     begin = cluster.commit
-    cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1"), steady(4)]
+    cluster.after_commit = [in_progress(2, "p1"), in_progress(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-ERR plan p1 has begun already\r\n"  # type: ignore[method-assign]
     assert call(cluster, "join", "n4", "--yes") == 0
     assert "ring version 4" in capfd.readouterr().out
     assert cluster.commits == [b"p1"]
 
 
-def test_a_refusal_is_not_tried_again(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_refused_membership_change_is_not_retried(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.plan = lambda command: b"-ERR 'n4' was removed from this cluster\r\n"  # type: ignore[method-assign]
     assert call(cluster, "join", "n4", "--yes") == 1
     assert "'n4' was removed" in capfd.readouterr().err
     assert len(cluster.sent(b"KV.PLAN")) == 1
 
 
-def test_an_older_answer_from_another_member_is_ignored(cluster: Cluster) -> None:
+def test_an_outdated_progress_report_from_another_member_is_ignored(cluster: ScriptedCluster) -> None:
     cluster.after_commit = [
-        under_way(2, "p1"),
+        in_progress(2, "p1"),
         steady(1),
         steady(1),
-        under_way(3, "p1", "read new"),
+        in_progress(3, "p1", "read new"),
         steady(2),
         steady(4),
     ]
@@ -206,10 +223,10 @@ def test_an_older_answer_from_another_member_is_ignored(cluster: Cluster) -> Non
 
 
 def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     begin = cluster.commit
-    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
     assert call(cluster, "join", "n4", "--yes") == 0
     cluster.commit = lambda command: b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
@@ -219,9 +236,9 @@ def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
 
 
 def test_the_plan_continues_after_the_command_is_interrupted(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.after_commit = [under_way(2, "p1")]
+    cluster.after_commit = [in_progress(2, "p1")]
 
     def interrupt(seconds: float) -> None:
         raise KeyboardInterrupt
@@ -232,10 +249,10 @@ def test_the_plan_continues_after_the_command_is_interrupted(
     assert not cluster.sent(b"KV.ABORT")
 
 
-def test_transfers_shows_which_nodes_are_being_filled_and_what_the_plan_waits_for(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits_for(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.transfers = [under_way(3, "p1")]
+    cluster.transfers = [in_progress(3, "p1")]
     assert call(cluster, "transfers") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
@@ -261,7 +278,7 @@ def test_transfers_shows_which_nodes_are_being_filled_and_what_the_plan_waits_fo
     assert [*row, "2"] in rows
     assert "waiting: n4 to be filled" in out
     assert "n4: partitions 0-3 7 from n1: it is overloaded" in out
-    silent = under_way(3, "p1")
+    silent = in_progress(3, "p1")
     silent["members"][0]["confirmed"] = None
     silent["members"][0]["waits_for"] = [{"partitions": "", "members": ["n1"], "reason": "it does not answer"}]
     cluster.transfers = [silent]
@@ -274,21 +291,21 @@ def test_transfers_shows_which_nodes_are_being_filled_and_what_the_plan_waits_fo
     assert "no change in progress (ring version 9)" in capfd.readouterr().out
 
 
-def test_the_watch_option_exits_when_the_plan_ends(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.transfers = [under_way(2, "p1"), under_way(2, "p1"), under_way(3, "p2")]
+def test_the_watch_option_exits_when_the_plan_ends(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.transfers = [in_progress(2, "p1"), in_progress(2, "p1"), in_progress(3, "p2")]
     assert call(cluster, "transfers", "--watch", "--json") == 0
     assert json.loads(capfd.readouterr().out)["plan"] == "p2", "another plan is the end of this one"
 
 
-def test_abort_undoes_the_plan(cluster: Cluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.transfers = [under_way(2, "p1"), steady(3)]
+def test_abort_undoes_the_plan(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
+    cluster.transfers = [in_progress(2, "p1"), steady(3)]
     assert call(cluster, "abort") == 0
     assert "plan p1 was aborted" in capfd.readouterr().out
     assert len(cluster.sent(b"KV.ABORT")) == 1
 
 
 def test_the_members_command_lists_members_and_joining_nodes(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert call(cluster, "members") == 0
     out = capfd.readouterr().out
@@ -304,7 +321,7 @@ def test_the_members_command_lists_members_and_joining_nodes(
     ("typed", "code"), [("lost", 0), (CLUSTER_ID[:6], 0), (CLUSTER_ID, 0), ("yes", 1), ("", 1), (CLUSTER_ID[:5], 1)]
 )
 def test_force_requires_typing_a_specific_confirmation_word(
-    cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
+    cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
 ) -> None:
     terminal.append(typed)
     cluster.transfers = [{**steady(1 << 20), "forced": True}]
@@ -318,7 +335,7 @@ def test_force_requires_typing_a_specific_confirmation_word(
 
 
 def test_a_force_that_would_be_refused_does_not_prompt(
-    cluster: Cluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.blocked = ["transactions could remain half-applied"]
     assert call(cluster, "force", "--lost", "n2") == 1
@@ -327,7 +344,7 @@ def test_a_force_that_would_be_refused_does_not_prompt(
     assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
 
 
-def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: Cluster) -> None:
+def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: ScriptedCluster) -> None:
     options = ("--delete-bucket=b", "--delete-bucket", "c", "--accept-partial-transactions")
     remedy = {"delete_buckets": ["b", "c"], "accept_partial_transactions": True}
     assert call(cluster, "force", "--yes", "--lost", "n2", *options) == 0
@@ -338,7 +355,7 @@ def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: Cluster) -> Non
 
 @pytest.mark.parametrize("lost", [["n8"], ["n1", "n2", "n3"]])
 def test_force_needs_valid_member_names_and_one_survivor(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], lost: list[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], lost: list[str]
 ) -> None:
     arguments = [part for name in lost for part in ("--lost", name)]
     assert call(cluster, "force", "--yes", *arguments) == 1
@@ -352,7 +369,7 @@ def test_a_membership_command_fails_if_its_first_node_does_not_answer(capfd: pyt
 
 
 def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     def member(number: int, weight: int) -> dict[str, Any]:
         return {"name": f"n{number}", "number": number, "host": "h", "zone": "", "weight": weight, "id": "f"}
@@ -372,7 +389,7 @@ def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
     assert "plan p1 is in progress: writes go to the old and new replicas" in out
 
 
-def test_the_given_node_is_queried_between_two_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_given_node_is_polled_between_attempts_at_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
     """Behind port forwarding, each unreachable member may cost seconds."""
     tried: list[str] = []
 

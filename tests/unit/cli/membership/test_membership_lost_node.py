@@ -6,13 +6,18 @@ import pytest
 
 from quorate.cli.connections import cluster_link
 from quorate.cli.membership import changes
-from tests.unit.cli.scripted_cluster import Cluster, call, steady, under_way
+from tests.unit.cli.scripted_cluster import ScriptedCluster, call, in_progress, steady
 
 
 def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [under_way(2, "p1"), under_way(2, "p1", left=0), under_way(3, "p1", "read new"), steady(4)]
+    cluster.after_commit = [
+        in_progress(2, "p1"),
+        in_progress(2, "p1", left=0),
+        in_progress(3, "p1", "read new"),
+        steady(4),
+    ]
     begun = cluster.commit
 
     def commit(command: list[bytes]) -> bytes:
@@ -29,9 +34,9 @@ def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
 
 
 def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     cluster.dies_at = (0, b"KV.PLAN")
     assert call(cluster, "join", "n4", "--yes") == 0
     assert cluster.dead == {0}
@@ -39,10 +44,10 @@ def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts
 
 
 def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: ScriptedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No request reached the dead node, so the command starts the plan through another member."""
-    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     gone = cluster.nodes[0]
     gone.last_words = b"KV.PLAN"
 
@@ -58,11 +63,11 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
 
 @pytest.mark.parametrize(("begun", "others"), [(True, True), (False, True), (False, False)])
 def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], begun: bool, others: bool
 ) -> None:
     """The error must not advise starting a cluster, because the other nodes know the outcome."""
     cluster.dead = set() if others else {1, 2}
-    cluster.after_commit = [under_way(2, "p1"), steady(4)]
+    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     commit = cluster.commit
 
     def last_words(command: list[bytes]) -> bytes:
@@ -78,10 +83,10 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
 
 
 def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_link, "RECONNECT_TIMEOUT_S", 0.0)
-    cluster.transfers = [under_way(2, "p1")]
+    cluster.transfers = [in_progress(2, "p1")]
     for index in range(3):
         cluster.dead.add(index)
     cluster.dead.remove(0)

@@ -5,22 +5,22 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.cli.membership.transfers import PlanProgress, is_granted, waits_of
-from tests.unit.cli.scripted_cluster import JOIN, under_way
+from tests.unit.cli.scripted_cluster import JOIN, in_progress
 
 
 def test_progress_is_shown_in_figures_and_words() -> None:
     progress = PlanProgress()
-    assert progress.update(under_way(2, "p", left=50), 0.0) == (
+    assert progress.update(in_progress(2, "p", left=50), 0.0) == (
         0.75,
         "n4: 50 partitions left, 1.0 MiB/s, about 1.5 min left",
     )
-    assert progress.update(under_way(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
-    assert progress.update(under_way(3, "p", "read new"), 2.0)[0] == 1.0
+    assert progress.update(in_progress(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
+    assert progress.update(in_progress(3, "p", "read new"), 2.0)[0] == 1.0
 
 
-def test_progress_continues_when_a_member_is_done_and_nodes_report_no_time() -> None:
+def test_progress_output_continues_when_a_member_is_done_and_nodes_report_no_time() -> None:
     def two(left: int, other_left: int) -> dict[str, Any]:
-        document = under_way(2, "p", left=left)
+        document = in_progress(2, "p", left=left)
         fields = {"filled": other_left == 0, "partitions": 100 if other_left else 0, "partitions_left": other_left}
         document["members"].append({**document["members"][1], "name": "n5", **fields, "seconds_left": None})
         return document
@@ -35,7 +35,7 @@ def test_progress_continues_when_a_member_is_done_and_nodes_report_no_time() -> 
 
 
 def test_long_lists_of_partitions_are_shortened() -> None:
-    long = under_way(2, "p", left=50)
+    long = in_progress(2, "p", left=50)
     long["members"][1]["waits_for"][0]["partitions"] = "0 3 6 9 12 " * 50
     (_, wait) = waits_of(long)
     assert wait.startswith("n4: partitions 0 3 6")
@@ -43,7 +43,7 @@ def test_long_lists_of_partitions_are_shortened() -> None:
     assert len(wait) < 120
 
 
-def test_the_applied_change_is_read_from_the_members() -> None:
+def test_the_description_of_a_finished_change_is_derived_from_the_member_list() -> None:
     def members(**sides: str) -> dict[str, Any]:
         return {"members": [{"name": name, "id": name * 2, "side": side, "weight": 2} for name, side in sides.items()]}
 

@@ -7,6 +7,6 @@ import pytest
 from quorate.cli.nodes.start import _print
 
 
-def test_a_space_follows_the_name_of_each_check(capsys: pytest.CaptureFixture[str]) -> None:
+def test_doctor_output_separates_each_check_name_from_its_result(capsys: pytest.CaptureFixture[str]) -> None:
     _print("certificate", "problem", "the key does not fit")
     assert " certificate the key does not fit" in capsys.readouterr().out

@@ -118,7 +118,7 @@ def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path:
     assert plan_cluster(tmp_path).cluster == plan.cluster
 
 
-def test_a_single_nodes_directory_is_not_mistaken_for_a_clusters(tmp_path: Path) -> None:
+def test_a_single_nodes_directory_is_not_mistaken_for_a_cluster_directory(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path)
     establish(identify(NodeConfiguration(new_cluster=True), directory), directory)
     directory.close()
@@ -128,7 +128,7 @@ def test_a_single_nodes_directory_is_not_mistaken_for_a_clusters(tmp_path: Path)
         (tmp_path / "cluster.json").unlink(missing_ok=True)
 
 
-def test_a_clusters_directory_is_not_mistaken_for_a_nodes(tmp_path: Path) -> None:
+def test_a_cluster_directory_is_not_mistaken_for_a_node_directory(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     for name in ("n1", "n2"):
         directory = DataDirectory.open(tmp_path / name)

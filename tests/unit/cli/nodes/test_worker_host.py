@@ -68,7 +68,7 @@ def become_member(host: WorkerHost, index: int) -> None:
     directory.close()
 
 
-def test_a_new_host_makes_a_cluster_of_its_workers(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_a_new_host_creates_a_cluster_from_its_workers(tmp_path: Path, made: list[WorkerHost]) -> None:
     flags = {"name": "n4", "workers": 3, "host": "box", "zone": "z", "weight": 2, **listens()}
     with pytest.raises(StartupError, match="holds no node"):
         host_in(tmp_path, made, **flags)
@@ -137,7 +137,9 @@ def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, ma
     )  # fmt: skip
 
 
-def test_workers_found_a_cluster_with_those_of_other_hosts(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_workers_found_a_cluster_together_with_the_workers_of_other_hosts(
+    tmp_path: Path, made: list[WorkerHost]
+) -> None:
     """Each worker is started with the addresses of all, and its own among them."""
     here = listens()
     flags = {"workers": 2, "secret": "s" * 16, "peers": f"{here['peer_listen']},192.0.2.77:7601", **here}

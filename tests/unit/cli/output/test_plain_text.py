@@ -36,7 +36,7 @@ def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFi
     assert (shown.count("[/red]"), shown.count(":smile:"), shown.count("[bold]")) == (3, 3, 1)
 
 
-def test_escaped_json_is_the_same_document() -> None:
+def test_escaped_json_output_parses_to_the_same_document() -> None:
     text = printable_json(json.dumps(NAMES, ensure_ascii=False))
     assert text.isprintable()
     assert json.loads(text) == NAMES

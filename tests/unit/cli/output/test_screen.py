@@ -158,7 +158,7 @@ def test_wide_terminals_get_more_columns_and_pipes_get_all_of_them(show: Callabl
         ([], ""),
     ],
 )
-def test_the_common_suffix_of_names_is_found(names: list[str], end: str) -> None:
+def test_the_common_suffix_of_node_names_is_detected(names: list[str], end: str) -> None:
     assert common_domain(names) == end
 
 

@@ -51,7 +51,7 @@ def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **s
 @pytest.mark.slow
 @pytest.mark.parametrize("traces", [{b"us": WRITTEN}, {b"eu": ANY}])
 @pytest.mark.parametrize("copied", [False, True])
-def test_a_backup_of_one_region_may_lack_writes_that_another_region_decides(
+def test_a_backup_of_one_region_is_reported_as_lacking_writes_that_another_region_decides(
     traces: dict[bytes, int], copied: bool
 ) -> None:
     check({"eu", "us"}, traces, copied)

@@ -36,7 +36,7 @@ EXEMPT = {
 
 
 @pytest.mark.parametrize("kind", RESTORED)
-def test_every_field_of_the_metadata_is_restored_or_exempt(kind):
+def test_every_metadata_field_is_either_restored_or_explicitly_exempt(kind):
     assert set(kind.__struct_fields__) == set(" ".join([RESTORED[kind], *EXEMPT.get(kind, {})]).split())
 
 

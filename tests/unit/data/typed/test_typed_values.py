@@ -116,7 +116,7 @@ json_values = st.recursive(
 
 @examples(30)
 @given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
-def test_values_of_a_map_come_back_as_they_were(value: Any) -> None:
+def test_map_values_round_trip_unchanged(value: Any) -> None:
     data = _stored(None, value)
     assert _decode_field(None, data) == value
     assert type(_decode_field(None, data)) is type(value)

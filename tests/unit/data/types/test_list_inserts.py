@@ -51,7 +51,7 @@ def test_a_list_with_inserts_behaves_like_a_python_list(
         assert redis.call("LRANGE", key, 0, -1) == [value.encode() for value in model]
 
 
-def test_an_insert_moves_no_elements(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_list_insert_rewrites_no_other_elements(monkeypatch: pytest.MonkeyPatch) -> None:
     redis = client(cluster_of("none", 1), 1)
     redis.call("RPUSH", "b:l", *range(30))
     monkeypatch.setattr(lists, "ELEMENTS_MAX", 10)

@@ -31,7 +31,7 @@ def suspect(detector: FailureDetector, peer: int, now_ms: float = 1_000.0) -> No
     assert peer in detector.suspects
 
 
-def test_suspicion_needs_evidence_and_reports_its_reason() -> None:
+def test_suspecting_a_peer_needs_evidence_and_reports_its_reason() -> None:
     detector = detector_with(2)
     for _ in range(int(FAILURES_MIN) - 1):
         detector.on_timeout(2, 100.0, 1_000.0)
@@ -181,7 +181,7 @@ def test_a_silent_peer_is_soon_suspected_and_avoided_and_is_used_again_when_it_a
     assert cluster.values(victim, b"k", r=1) == [b"v2"], "and what it missed came to it"
 
 
-def test_one_unanswered_request_counts_once_and_peers_asked_later_are_not_blamed_for_its_age() -> None:
+def test_one_unanswered_request_counts_once_and_does_not_implicate_peers_asked_later() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     coordinator = write_replicas[0]
@@ -217,7 +217,7 @@ def test_a_paused_node_blames_no_peer_when_it_resumes() -> None:
     assert all(detector.view(member, world.now_ms).failures == 0 for member in (2, 3))
 
 
-def test_the_timer_wheel_reports_a_stall_before_it_fires_reminders() -> None:
+def test_the_timer_wheel_reports_a_stall_before_it_fires_its_timers() -> None:
     """The request timer fires long before the next tick of `Health`."""
     world = World()
     ports = Ports(world)

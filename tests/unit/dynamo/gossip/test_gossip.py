@@ -174,7 +174,7 @@ def test_each_gossip_page_begins_where_the_previous_one_ended() -> None:
 # --- incarnations of a node ---
 
 
-def test_a_restarted_nodes_state_wins_though_its_clock_went_back() -> None:
+def test_the_gossip_state_of_a_restarted_node_wins_although_its_clock_went_back() -> None:
     cluster = GossipCluster(3)
     old = cluster.nodes[1]
     for version in range(2, 9):
@@ -202,7 +202,7 @@ def test_gossip_generations_increase_even_if_the_clock_goes_back(previous: int, 
     assert next_generation(previous, wall_ms) == generation
 
 
-def test_a_wiped_node_with_an_earlier_clock_overtakes_its_earlier_incarnation() -> None:
+def test_a_wiped_node_with_an_earlier_clock_supersedes_its_earlier_incarnation() -> None:
     cluster = GossipCluster(3)
     old = cluster.nodes[1]
     old.announce(replace(old.own.facts, bootstrapped=(0, 9)))
@@ -214,7 +214,7 @@ def test_a_wiped_node_with_an_earlier_clock_overtakes_its_earlier_incarnation() 
     assert state is not None and state.facts.bootstrapped == (0, 0), "nobody believes the earlier incarnation any more"
 
 
-def test_a_node_that_hears_of_its_earlier_incarnation_replies_with_the_current_one() -> None:
+def test_a_node_that_receives_gossip_about_its_earlier_incarnation_replies_with_the_current_one() -> None:
     gossip = node(1, PAIR)
     heard = gossip.receive(GossipStates(RING, [encode_state(said(1, 1_000, 6))], []))
     assert heard.refuted and heard.changed == ()
@@ -312,7 +312,7 @@ def test_a_joining_nodes_gossip_is_accepted_once_the_ring_includes_it() -> None:
     cluster.rounds_until(lambda gossip: gossip.ring == (0, 2) and gossip.table.state(4) == cluster.nodes[4].own)
 
 
-def test_equal_tables_still_announce_a_newer_ring() -> None:
+def test_a_gossip_exchange_between_equal_tables_still_announces_a_newer_ring() -> None:
     ahead, behind = node(1, PAIR), node(2, PAIR)
     deliver_states(ahead, behind.own)
     deliver_states(behind, ahead.own)
@@ -355,7 +355,7 @@ def test_an_older_version_relays_fields_that_it_does_not_know() -> None:
         GossipStates(RING, [], [1] * (MEMBERS_MAX + 1)),
     ],
 )
-def test_messages_longer_than_any_node_sends_are_refused(message: GossipSyn | GossipDigest | GossipStates) -> None:
+def test_oversized_gossip_messages_are_refused(message: GossipSyn | GossipDigest | GossipStates) -> None:
     with pytest.raises(PeerError):
         node(1, PAIR).receive(message)
 

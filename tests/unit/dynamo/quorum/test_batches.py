@@ -166,7 +166,7 @@ def test_each_batched_put_waits_for_its_own_write_quorum(w: int) -> None:
     assert are_done(finish(cluster, replies))
 
 
-def test_two_puts_of_a_key_arrive_in_order() -> None:
+def test_two_batched_puts_of_one_key_arrive_in_order() -> None:
     cluster = SmallCluster(options=ALWAYS)
     large = puts(bytes(BATCHED_RECORD_BYTES_MAX), KEYS[1:2])
     assert are_done(run(cluster, [*puts(b"first", KEYS[:1]), *large, *puts(b"last", KEYS[:2])]))
@@ -174,7 +174,7 @@ def test_two_puts_of_a_key_arrive_in_order() -> None:
     assert values(run(cluster, gets(KEYS[:2]))) == [[b"last" + key] for key in KEYS[:2]]
 
 
-def test_a_put_that_begins_during_a_commit_is_sent_only_after_its_own_commit() -> None:
+def test_a_put_that_begins_during_a_commit_is_replicated_only_after_its_own_commit() -> None:
     cluster = SmallCluster(options=ALWAYS)
     transmit = cluster.transmit
     stored: list[bool] = []
@@ -263,7 +263,7 @@ def test_a_reply_callback_that_raises_does_not_block_others() -> None:
         lambda number: ReadBatchReply(number + 1, Status.OK, []),
     ],
 )
-def test_a_reply_that_fits_no_batch_is_refused(reply: Callable[[int], PeerMessage]) -> None:
+def test_a_reply_that_matches_no_batch_is_refused(reply: Callable[[int], PeerMessage]) -> None:
     cluster = cluster_with_keys()
     replies = start(cluster, gets())
     cluster.world.run(0.5)
@@ -313,7 +313,7 @@ def test_a_failing_peer_removes_only_its_own_puts_from_the_batch(trouble: str) -
 
 
 @pytest.mark.parametrize("late_ms", [0, 30])
-def test_a_conflict_reaches_its_put_from_any_position_in_a_batch(late_ms: int) -> None:
+def test_a_conflict_reply_reaches_the_right_put_at_any_position_in_a_batch(late_ms: int) -> None:
     cluster, keys = nine_nodes()
     transmit, missed = cluster.transmit, keys[::5]
 

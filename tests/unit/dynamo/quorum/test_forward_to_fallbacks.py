@@ -28,7 +28,7 @@ def outsider(cluster: SmallCluster) -> int:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("w", [1, 2])
-def test_a_repeatable_write_goes_to_fallbacks(silent: SmallCluster, w: int) -> None:
+def test_an_idempotent_write_goes_to_fallbacks_if_the_replicas_are_silent(silent: SmallCluster, w: int) -> None:
     node = outsider(silent)
     assert isinstance(silent.put(node, KEY, b"v", operation=7, w=w), PutResult)
     silent.muted = set()
@@ -40,7 +40,9 @@ def test_a_repeatable_write_goes_to_fallbacks(silent: SmallCluster, w: int) -> N
 
 
 @pytest.mark.parametrize("more", [{}, {"operation": 7, "strict": True}])
-def test_an_unrepeatable_write_does_not_go_to_fallbacks(silent: SmallCluster, more: dict[str, int]) -> None:
+def test_a_non_idempotent_write_does_not_go_to_fallbacks_if_the_replicas_are_silent(
+    silent: SmallCluster, more: dict[str, int]
+) -> None:
     result = silent.put(outsider(silent), KEY, b"v", w=1, **more)
     assert isinstance(result, Failure)
     assert result.kind == "unknown"
@@ -65,6 +67,6 @@ def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done
     assert result.kind == "unknown"
 
 
-def test_a_read_waits_for_replicas(silent: SmallCluster) -> None:
+def test_a_read_waits_for_silent_replicas_instead_of_trusting_fallbacks(silent: SmallCluster) -> None:
     """A key that a fallback lacks is not proven absent."""
     assert not isinstance(silent.get(outsider(silent), KEY), GetResult)

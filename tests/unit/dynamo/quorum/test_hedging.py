@@ -133,7 +133,7 @@ def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> 
 
 
 @pytest.mark.extended
-def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_within_10() -> None:
+def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_within_10_percent() -> None:
     """Speculative retries must not feed on themselves. Every message counts."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")

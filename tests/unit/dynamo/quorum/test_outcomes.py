@@ -244,7 +244,7 @@ def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str,
         ("INCR b:k", "GETDEL b:k"),
     ],
 )
-def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
+def test_a_single_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
     cluster = OutcomeCluster(6, conflicts)
     first, second, last = cluster.replicas
     cluster.stop(last)
@@ -257,7 +257,7 @@ def test_one_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
-def test_one_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
+def test_a_single_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
     cluster = OutcomeCluster(5, "siblings")
     fallback = cluster.others[0]
     cluster.do(fallback, "SET b:k v")
@@ -303,7 +303,7 @@ def test_the_expiry_of_a_value_on_fallbacks_does_not_revive_an_older_one(conflic
     assert cluster.do(fallback, "GET b:k") is None
 
 
-def test_one_replica_is_enough_for_a_put_with_a_lifetime() -> None:
+def test_one_replica_is_enough_for_a_put_with_a_ttl() -> None:
     cluster = OutcomeCluster(5, "siblings")
     cluster.stop(*cluster.replicas[:2])
     assert cluster.do(cluster.others[0], "SET b:k v EX 5") == b"OK"
@@ -371,7 +371,7 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_the_importer_of_the_second_release_can_replace_an_old_key(conflicts: str) -> None:
+def test_the_importer_of_the_second_release_can_still_replace_an_old_key(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
     cluster.overwrite(REGISTER_OPERATIONS_MAX + 1)
     cluster.stop(1, 2, 3)
@@ -382,7 +382,7 @@ def test_the_importer_of_the_second_release_can_replace_an_old_key(conflicts: st
 
 
 @pytest.mark.parametrize("mark", ["900@5:1004", "900@5:2"])
-def test_fallbacks_accept_a_retry_within_the_call_of_either_client(mark: str) -> None:
+def test_fallbacks_accept_a_retry_within_the_same_call_from_either_client(mark: str) -> None:
     cluster = OutcomeCluster(5, "siblings")
     cluster.stop(*cluster.replicas)
     assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)
@@ -451,7 +451,7 @@ def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
     assert cluster.values(1, KEY) == [(later or b"") + b"!"]
 
 
-def test_a_late_attempt_is_collected_with_the_delete_that_ended_it() -> None:
+def test_a_late_attempt_is_garbage_collected_with_the_delete_that_replaced_it() -> None:
     cluster = with_late_attempt("lww", None, options=OPTIONS)
     cluster.wait(GRACE_HOURS + 1)
     collect(cluster)

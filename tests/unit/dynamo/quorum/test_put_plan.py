@@ -71,7 +71,7 @@ def test_a_suspected_replica_is_replaced_if_possible_and_asked_otherwise() -> No
     assert (sorted(plan.direct), plan.hinted, plan.replicas_without_fallback) == (sorted(write_replicas[1:]), {}, [])
 
 
-def test_a_strict_put_asks_only_replicas_even_suspected_ones_and_keeps_hints_for_unreachable_ones() -> None:
+def test_a_strict_put_asks_only_replicas_and_keeps_hints_for_unreachable_ones() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     detector = cluster.nodes[write_replicas[0]].peers.detector

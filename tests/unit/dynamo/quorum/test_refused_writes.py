@@ -47,7 +47,7 @@ def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, miss
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS)
-def test_a_coordinator_that_lags_gives_a_sequential_client_the_right_error(before: str, missed: str, line: str) -> None:
+def test_a_lagging_coordinator_gives_a_sequential_client_the_right_error(before: str, missed: str, line: str) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, f"{before}; wait 50; PING")
     cluster.delay_ms[cluster.first] = 8
@@ -81,7 +81,7 @@ def test_an_increment_adds_to_a_put_that_its_coordinator_missed() -> None:
 
 
 @pytest.mark.sources
-def test_a_replica_that_reports_no_missed_put_is_caught() -> None:
+def test_a_replica_that_hides_a_missed_put_is_caught() -> None:
     with caught("what-a-coordinator-has-missed-is-not-reported"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
@@ -92,7 +92,7 @@ def test_a_second_round_that_keeps_the_first_reply_is_caught() -> None:
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
 
-def test_a_write_that_loses_to_another_type_does_not_restart_the_buckets_ttl() -> None:
+def test_a_write_that_loses_to_another_type_does_not_renew_the_bucket_ttl() -> None:
     cluster = RedisCluster("strict=true", "ttl=100")
     cluster.call(cluster.first, "SADD b:k a; wait 50; PING")
     cluster.muted.add(cluster.first)

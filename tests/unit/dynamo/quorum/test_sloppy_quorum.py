@@ -77,7 +77,7 @@ def test_a_put_is_not_done_if_w_exceeds_the_reachable_nodes() -> None:
     assert cluster.hints() == {}
 
 
-def test_a_fallback_coordinates_under_its_own_actor_and_issues_no_dot_twice() -> None:
+def test_a_fallback_coordinates_under_its_own_actor_id_and_issues_no_dot_twice() -> None:
     """The fallback continues from its earlier writes, but not from those that it has already delivered."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
@@ -152,7 +152,7 @@ def test_the_last_write_on_each_side_of_a_partition_is_kept() -> None:
             check(decode_record(body))
 
 
-def test_a_read_finds_what_only_fallbacks_hold() -> None:
+def test_a_read_finds_a_value_that_only_fallbacks_hold() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     for home in write_replicas:
@@ -182,7 +182,7 @@ def test_a_read_asks_fallbacks_before_suspects_that_are_connected_and_silent() -
     assert cluster.world.now_ms - begin < 10
 
 
-def test_a_strict_bucket_does_not_trust_a_fallbacks_not_found() -> None:
+def test_a_strict_bucket_does_not_trust_a_not_found_reply_from_a_fallback() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"strict": "true", "r": "1"}, reply))
@@ -239,7 +239,7 @@ def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
 
 
 @pytest.mark.sources
-def test_a_fallback_that_counts_beside_its_replica_is_caught() -> None:
+def test_a_fallback_that_is_counted_in_addition_to_its_replica_is_caught() -> None:
     with caught("a-fallback-counts-beside-its-home"):
         test_a_slow_replica_and_its_fallback_count_as_one()
 

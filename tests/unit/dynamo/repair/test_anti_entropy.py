@@ -23,7 +23,7 @@ def alike(cluster: SmallCluster) -> bool:
 
 
 @pytest.mark.extended
-def test_replicas_converge_automatically_and_then_exchange_only_roots() -> None:
+def test_replicas_converge_automatically_and_then_exchange_only_root_hashes() -> None:
     cluster = SmallCluster(anti_entropy=True)
     for index, key in enumerate(names(300)):
         plant(cluster, 1 + index % 3, key, record_of(b"v"))
@@ -176,7 +176,7 @@ def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
     assert document["complete"]
 
 
-def test_repair_of_one_bucket_leaves_the_others_and_runs_once_at_a_time() -> None:
+def test_a_repair_of_one_bucket_leaves_the_others_alone_and_runs_one_at_a_time() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"other"):
         for key in names(20):
@@ -223,7 +223,7 @@ def test_a_node_that_is_fenced_during_its_repair_reports_it() -> None:
 # --- steps ---
 
 
-def test_steps_run_in_order_and_a_thousand_immediate_ones_do_not_overflow_the_stack() -> None:
+def test_a_thousand_sequential_steps_run_in_order_without_overflowing_the_stack() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     done: list[int] = []

@@ -23,7 +23,7 @@ from quorate.net.codec import encode_messages
 from quorate.net.messages import PeerMessage, Status
 from quorate.node.messages import CODEC
 from quorate.node.upkeep.restore.messages import BlockReply, WriteBlock
-from tests.unit.bootstrap_cluster import come_back_empty, until_filled
+from tests.unit.bootstrap_cluster import restart_with_empty_disk, until_filled
 from tests.unit.bucket_commands import restore
 from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
 from tests.unit.membership_cluster import MembershipCluster
@@ -97,7 +97,7 @@ def test_an_empty_disk_is_refilled_in_blocks_without_waiting_for_writes_to_settl
     for key in KEYS:
         for number in (1, 2):
             plant(cluster, number, key, record_of(b"v"))
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     assert until_filled(cluster, 3) < SETTLE_MS
     assert held(cluster, 3) == held(cluster, 1)
     assert sent(cluster, FillKeys)
@@ -127,7 +127,7 @@ def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_restore_reads_back_only_keys_that_existed(conflicts: Any) -> None:
+def test_a_restore_reads_back_only_the_keys_that_already_existed(conflicts: Any) -> None:
     cluster = SmallCluster(4, defaults=BucketProperties(conflicts=conflicts, strict=True))
     records = [(b"b", key, BODY) for key in KEYS[:100]]
     assert restore(cluster, records[:99]) == Admin({"restored": 99})
@@ -167,7 +167,7 @@ def test_a_block_is_stored_over_a_damaged_table() -> None:
 
 
 @pytest.mark.parametrize("failure", [None, StorageError("Input/output error")])
-def test_a_block_is_acknowledged_after_its_fsync(failure: StorageError | None) -> None:
+def test_a_block_of_records_is_acknowledged_only_after_its_fsync(failure: StorageError | None) -> None:
     cluster = SmallCluster(defaults=BucketProperties(durability="fsync"))
     syncs = cluster.engines[1].held_syncs = []
     send_block(cluster, [(stored_key(cluster, key), BODY) for key in KEYS[:50]])
@@ -210,7 +210,7 @@ def test_a_block_is_no_larger_on_the_wire_than_its_estimate() -> None:
         assert len(encode_messages([message])) <= CODEC.weigh(message)
 
 
-def test_waiting_blocks_are_bounded() -> None:
+def test_the_number_of_waiting_blocks_is_bounded() -> None:
     cluster = SmallCluster()
     for _ in range(BLOCKS_WAITING_MAX + 1):
         send_block(cluster, [(stored_key(cluster, b"k"), BODY)])

@@ -6,7 +6,7 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import encode_record
 from quorate.storage.envelope import digest_of
-from tests.unit.exchange_cluster import damage, exchange, plant, record_of, started, stored_key
+from tests.unit.exchange_cluster import damage, exchange, plant, record_of, start_exchange, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"
@@ -63,7 +63,7 @@ def test_an_exchange_that_began_before_damage_was_found_does_not_clear_it() -> N
         plant(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
     damage(cluster, 3, KEY)
-    under_way = [started(cluster, 3, 1)]
+    under_way = [start_exchange(cluster, 3, 1)]
     cluster.world.run(1)
     notice(cluster)
     under_way[0].finish()

@@ -23,7 +23,7 @@ from tests.unit.exchange_cluster import (
     ROOTS,
     clocks,
     damage,
-    diverged,
+    diverged_replicas,
     exchange,
     held,
     names,
@@ -31,7 +31,7 @@ from tests.unit.exchange_cluster import (
     put_raw,
     record_of,
     sent,
-    started,
+    start_exchange,
     stored_key,
     weight,
 )
@@ -41,7 +41,7 @@ from tests.unit.small_cluster import SmallCluster
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(6))
 def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(seed: int) -> None:
-    cluster = diverged(seed)
+    cluster = diverged_replicas(seed)
     before = [held(cluster, number) for number in (1, 2)]
     expected = {
         key: sync(*(decode_record(side.get(key, before[1 - place].get(key, b""))) for place, side in enumerate(before)))
@@ -94,7 +94,7 @@ def test_traffic_is_proportional_to_the_difference() -> None:
 def test_an_exchange_ignores_writes_in_flight() -> None:
     cluster = SmallCluster(size=2)
     plant(cluster, 2, b"late", record_of(b"v"))
-    under_way = started(cluster, 1, 2)
+    under_way = start_exchange(cluster, 1, 2)
     cluster.world.run(SETTLE_MS / 2)
     plant(cluster, 1, b"late", record_of(b"v"))
     figures = under_way.finish()
@@ -104,8 +104,8 @@ def test_an_exchange_ignores_writes_in_flight() -> None:
 
 @pytest.mark.extended
 def test_writes_during_an_exchange_lose_nothing() -> None:
-    cluster = diverged(seed=9, count=400)
-    under_way = started(cluster, 1, 2)
+    cluster = diverged_replicas(seed=9, count=400)
+    under_way = start_exchange(cluster, 1, 2)
     step = 0
     while not under_way.ended:
         cluster.world.run(5)
@@ -157,7 +157,7 @@ def test_a_wiped_peer_is_filled() -> None:
     assert all(len(question.entries) <= EXCHANGE_KEYS_MAX for question in sent(cluster, LeafKeys, ChosenKeys))
 
 
-def test_answers_that_are_cut_short_are_continued() -> None:
+def test_truncated_repair_answers_are_continued() -> None:
     """Both sides hold long, different listings of one partition, with records that fill an answer soon."""
     cluster = SmallCluster(size=2, partitions=2)
     for index, key in enumerate(names(900)):
@@ -217,8 +217,8 @@ def test_an_unreadable_record_does_not_block_others() -> None:
 
 @pytest.mark.parametrize("after_messages", range(1, 12))
 def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after_messages: int) -> None:
-    cluster = diverged(seed=4, count=120, partitions=2)
-    under_way = started(cluster, 1, 2)
+    cluster = diverged_replicas(seed=4, count=120, partitions=2)
+    under_way = start_exchange(cluster, 1, 2)
     while len(cluster.sent) < after_messages:
         cluster.world.run(1)
     cluster.cut(1, 2)
@@ -233,15 +233,15 @@ def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after
 
 
 def test_a_silent_peer_costs_one_timeout() -> None:
-    cluster = diverged(seed=4, count=20)
+    cluster = diverged_replicas(seed=4, count=20)
     cluster.muted = {2}
     figures = exchange(cluster, 1, 2)
     assert figures.ended_because == "the peer did not answer in time"
     assert figures.compared == 0
 
 
-def test_another_ring_version_ends_the_exchange() -> None:
-    cluster = diverged(seed=4, count=20)
+def test_a_different_ring_version_ends_the_exchange() -> None:
+    cluster = diverged_replicas(seed=4, count=20)
     view = cluster.nodes[2].view
     view.version += 1
     before = held(cluster, 1)
@@ -251,7 +251,7 @@ def test_another_ring_version_ends_the_exchange() -> None:
 
 
 def test_a_fenced_node_takes_no_part_in_exchanges() -> None:
-    cluster = diverged(seed=4, count=20)
+    cluster = diverged_replicas(seed=4, count=20)
     cluster.nodes[2].on_disk_failed(StorageError("Input/output error"))
     assert "FENCED" in exchange(cluster, 1, 2).ended_because
     assert "fenced" in exchange(cluster, 2, 1).ended_because or exchange(cluster, 2, 1).compared == 0
@@ -259,7 +259,7 @@ def test_a_fenced_node_takes_no_part_in_exchanges() -> None:
 
 def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
     for node, peer in ((1, 2), (2, 1)):
-        cluster = diverged(seed=4, count=20)
+        cluster = diverged_replicas(seed=4, count=20)
         trees = cluster.nodes[1].storage.trees
         cluster.nodes[1].ports.tasks["merkle-trees"].stop()  # No scan runs, so the tree stays unchanged.
         trees.rebuild(2)
@@ -268,7 +268,7 @@ def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
 
 
 @pytest.mark.slow
-def test_buckets_with_another_n_are_compared_where_they_are_kept() -> None:
+def test_buckets_with_another_replica_count_are_compared_on_their_own_replicas() -> None:
     cluster = SmallCluster(size=4, partitions=8)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"two", {"n": "2", "r": "1", "w": "1"}, reply))
     cluster.world.run(3_000)

@@ -33,14 +33,14 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.storage.envelope import unpack
 from tests.unit.exchange_cluster import (
     damage,
-    diverged,
+    diverged_replicas,
     exchange,
     held,
     names,
     plant,
     record_of,
     sent,
-    started,
+    start_exchange,
     stored_key,
 )
 from tests.unit.small_cluster import SmallCluster
@@ -103,7 +103,7 @@ def test_only_partitions_that_a_node_replicates_are_compared() -> None:
         ]
 
 
-def test_an_answer_includes_the_writes_of_its_own_loop_turn() -> None:
+def test_a_repair_answer_includes_the_writes_of_its_own_loop_turn() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
     partition = stored_key(cluster, b"k")[1]
@@ -111,7 +111,7 @@ def test_an_answer_includes_the_writes_of_its_own_loop_turn() -> None:
     assert reply.records == [(stored_key(cluster, b"k"), encode_record(record_of(b"v")))]
 
 
-def test_an_answer_has_only_keys_with_the_requested_n() -> None:
+def test_a_repair_answer_has_only_keys_with_the_requested_replica_count() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"n": "1", "r": "1", "w": "1"}, reply))
     cluster.world.run(3_000)
@@ -223,7 +223,7 @@ def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> 
             return slice_
 
         node.load.background.take = a_hundred_a_second  # type: ignore[method-assign]
-    under_way = started(cluster, 1, 2)
+    under_way = start_exchange(cluster, 1, 2)
     while not under_way.ended:
         cluster.world.run(100)
         admitted = (cluster.world.now_ms - begin_ms) * 0.1 * EXCHANGE_RECORDS_PER_OPERATION
@@ -233,7 +233,7 @@ def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> 
     assert under_way.ended[0].sent + under_way.ended[0].received == 300
 
 
-def test_bytes_in_flight_are_bounded_like_writes() -> None:
+def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(12):
         plant(cluster, 1, key, record_of(b"v" * (EXCHANGE_BYTES_MAX // 3)))
@@ -304,7 +304,7 @@ def test_a_record_of_another_partition_is_refused() -> None:
     assert (figures.complete, figures.failed, figures.sent) == (False, 2, 20)
 
 
-def test_a_key_that_was_not_listed_is_not_sent() -> None:
+def test_a_key_that_was_not_listed_is_not_sent_in_an_exchange() -> None:
     cluster, places = with_answers(
         lambda cluster, reply: msgspec.structs.replace(reply, wanted=sorted(held(cluster, 1)))
     )
@@ -344,8 +344,8 @@ def test_a_refused_repair_write_postpones_its_partition() -> None:
 
 def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster, str]:
     """Interrupt an exchange half way, and return its reported reason for ending. It must send nothing afterwards."""
-    cluster = diverged(seed=4, count=200)
-    under_way = started(cluster, 1, 2)
+    cluster = diverged_replicas(seed=4, count=200)
+    under_way = start_exchange(cluster, 1, 2)
     while not sent(cluster, LeafKeysReply):
         cluster.world.run(1)
     interrupt(cluster)
@@ -356,12 +356,12 @@ def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster
     return cluster, figures.ended_because
 
 
-def test_a_node_that_stops_sends_no_more() -> None:
+def test_a_stopping_node_sends_no_more_repair_messages() -> None:
     _, reason = interrupted(lambda cluster: cluster.nodes[1].ports.tasks.stop())
     assert reason == "this node is stopping"
 
 
-def test_a_node_that_is_fenced_sends_no_more() -> None:
+def test_a_fenced_node_sends_no_more_repair_messages() -> None:
     _, reason = interrupted(lambda cluster: cluster.nodes[1].on_disk_failed(StorageError("Input/output error")))
     assert reason == "this node is in read-only mode"
 

@@ -87,7 +87,7 @@ def test_invalid_arguments_raise_an_assertion() -> None:
             walked.of(partition, n)
 
 
-def test_the_first_ring_has_version_one_and_is_balanced() -> None:
+def test_the_first_ring_has_version_1_and_is_balanced() -> None:
     ring = create_ring("c" * 32, [member(1), member(2), member(3), member(4)], 16)
     assert ring.version == 1
     assert sorted(ring.owners) == [1] * 4 + [2] * 4 + [3] * 4 + [4] * 4

@@ -18,11 +18,11 @@ from quorate.net.messages import Status
 from quorate.node.queries.listing.messages import Scan, ScanPosition, ScanReply
 from tests.unit.bootstrap_cluster import (
     KEYS,
-    come_back_empty,
+    cluster_with_data,
     filled,
     is_marked_as_filling,
+    restart_with_empty_disk,
     set_bucket,
-    stocked,
     trees_equal,
     until_filled,
 )
@@ -82,7 +82,7 @@ def test_a_new_cluster_reports_no_key_as_absent_until_all_nodes_have_started() -
 
 
 def test_a_restarted_complete_node_serves_immediately() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.kill(2)
     cluster.join(2)
     assert filled(cluster, 2)
@@ -114,8 +114,8 @@ def test_a_peer_that_holds_hints_does_not_count_as_empty() -> None:
 
 
 def test_a_bootstrapping_node_answers_not_ready_to_peers() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     key = stored_key(cluster, KEYS[0])
     read = Read(7, 1_000, 1, key, True)
     assert reply_of(cluster, 3, read) == ReadReply(7, Status.NOT_READY)
@@ -132,9 +132,9 @@ def test_a_bootstrapping_node_answers_not_ready_to_peers() -> None:
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_a_key_that_a_bootstrapping_node_lacks_does_not_count_as_an_answer(coordinator: int) -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+def test_a_not_found_answer_from_a_bootstrapping_node_does_not_count(coordinator: int) -> None:
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=2) == [b"v-" + KEYS[0]]
     assert cluster.values(coordinator, KEYS[0], r=3) == [b"v-" + KEYS[0]], "a value is found with its help"
     assert cluster.values(coordinator, b"none", r=2) == []
@@ -145,10 +145,10 @@ def test_a_key_that_a_bootstrapping_node_lacks_does_not_count_as_an_answer(coord
 
 
 @pytest.mark.parametrize("coordinator", [1, 3])
-def test_a_bootstrapping_nodes_record_does_not_count_in_a_strict_bucket(coordinator: int) -> None:
-    cluster = stocked()
+def test_a_record_from_a_bootstrapping_node_does_not_count_in_a_strict_bucket(coordinator: int) -> None:
+    cluster = cluster_with_data()
     set_bucket(cluster, b"b", strict="true")
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     assert cluster.values(coordinator, KEYS[0], r=2) == [b"v-" + KEYS[0]]
     failure = cluster.get(coordinator, KEYS[0], r=3)
     assert isinstance(failure, Failure) and failure.kind == "unavailable" and failure.message.endswith(": n3")
@@ -215,8 +215,8 @@ def test_a_bootstrap_waits_for_a_briefly_lost_connection() -> None:
 
 def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
     """A plain SET overwrites what its coordinator has seen, which here is nothing."""
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     for key in KEYS:
         assert isinstance(cluster.put(3, key, b"new"), PutResult)
         assert not filled(cluster, 3)
@@ -226,8 +226,8 @@ def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
 
 
 def test_a_put_is_never_forwarded_back_to_its_sender() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     cluster.sent.clear()
     for key in KEYS:
         cluster.put(3, key, b"new")
@@ -235,8 +235,8 @@ def test_a_put_is_never_forwarded_back_to_its_sender() -> None:
 
 
 def test_a_bootstrapping_node_accepts_a_put_if_no_other_replica_is_up() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     cluster.kill(1)
     cluster.kill(2)
     assert isinstance(cluster.put(3, b"new", b"v", w=1), PutResult)
@@ -251,8 +251,8 @@ def test_a_bootstrapping_node_accepts_a_put_if_no_other_replica_is_up() -> None:
 
 
 def test_a_bootstrapping_node_asks_others_for_a_listing() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     for node in cluster.nodes.values():
         page = cluster.call(partial(node.keys, KeysRequest(b"b")))
         assert isinstance(page, KeysPage) and sorted(page.keys) == sorted(KEYS)
@@ -269,7 +269,7 @@ def test_a_listing_through_a_bootstrapping_node_does_not_miss_keys() -> None:
     cluster.cut_links.clear()
     cluster.cut(second, third)
     cluster.cut(second, wiped)
-    come_back_empty(cluster, wiped)
+    restart_with_empty_disk(cluster, wiped)
     page = cluster.call(partial(cluster.nodes[wiped].keys, KeysRequest(b"b")))
     assert isinstance(page, Failure) and page.kind == "unavailable", "an empty page would be a lie"
 
@@ -291,8 +291,8 @@ def test_a_bootstrapping_node_receives_hints() -> None:
     assert cluster.values(write_replicas[1], b"k", r=3) == [b"v"]
 
 
-def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
-    cluster = stocked()
+def test_a_wiped_node_reuses_no_dot_of_its_former_incarnation() -> None:
+    cluster = cluster_with_data()
     wiped = cluster.preference_list(KEYS[0])[0][0]
     for key in KEYS:
         read = cluster.get(wiped, key)
@@ -301,7 +301,7 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
     cluster.world.run(2_000)  # A store's epochs start at the second of its creation.
     before = {actor for body in held(cluster, 1).values() for actor in decode_record(body).clock}
     assert any(actor >> 48 == wiped for actor in before)
-    come_back_empty(cluster, wiped)
+    restart_with_empty_disk(cluster, wiped)
     for other in cluster.nodes:
         if other != wiped:
             cluster.cut(wiped, other)
@@ -329,8 +329,8 @@ def test_no_dot_of_the_former_incarnation_is_used_again() -> None:
 
 
 def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> None:
-    cluster = stocked(size=4)
-    come_back_empty(cluster, 2)
+    cluster = cluster_with_data(size=4)
+    restart_with_empty_disk(cluster, 2)
     assert not filled(cluster, 2) and is_marked_as_filling(cluster, 2)
     until_filled(cluster, 2)
     assert not is_marked_as_filling(cluster, 2)
@@ -340,8 +340,8 @@ def test_after_the_bootstrap_the_trees_are_equal_and_the_node_reports_it() -> No
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", [0, 500, 1_000, 1_010, 1_040, 1_100])
 def test_a_crash_half_way_does_not_mark_the_bootstrap_as_complete(after_ms: int) -> None:
-    cluster = stocked(size=4)
-    come_back_empty(cluster, 2)
+    cluster = cluster_with_data(size=4)
+    restart_with_empty_disk(cluster, 2)
     cluster.world.run(after_ms)
     if filled(cluster, 2):
         pytest.skip("it was faster than that")
@@ -354,8 +354,8 @@ def test_a_crash_half_way_does_not_mark_the_bootstrap_as_complete(after_ms: int)
 
 
 def test_the_bootstrap_continues_even_if_anti_entropy_is_switched_off() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 2)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 2)
     cluster.kill(2)
     cluster.anti_entropy = False
     cluster.join(2)
@@ -364,28 +364,28 @@ def test_the_bootstrap_continues_even_if_anti_entropy_is_switched_off() -> None:
     assert trees_equal(cluster)
 
 
-def test_no_partition_is_filled_without_a_peer() -> None:
-    cluster = stocked()
+def test_no_partition_finishes_its_bootstrap_without_a_peer() -> None:
+    cluster = cluster_with_data()
     for number in (1, 2):
         cluster.kill(number)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     cluster.world.run(60_000)
     assert not filled(cluster, 3)
     assert isinstance(cluster.get(3, KEYS[0], r=1), Failure)
 
 
 def test_a_record_that_no_replica_can_read_does_not_hold_back_its_partition() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     put_raw(cluster, 1, b"bad", b"\xc1")
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     until_filled(cluster, 3)
     assert all(cluster.values(3, key, r=3) == [b"v-" + key] for key in KEYS)
 
 
 def test_a_record_that_fails_to_be_read_locally_holds_back_its_partition(monkeypatch: pytest.MonkeyPatch) -> None:
     """A later attempt may be able to store the record."""
-    cluster = stocked()
-    come_back_empty(cluster, 3)
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 3)
     failing = stored_key(cluster, KEYS[0])
     commits = cluster.nodes[3].storage.commits
 
@@ -404,7 +404,7 @@ def test_a_record_that_fails_to_be_read_locally_holds_back_its_partition(monkeyp
 
 
 def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:
-    cluster = stocked(options=NodeOptions())
+    cluster = cluster_with_data(options=NodeOptions())
     cluster.wipe(3)
     for other in (1, 2):
         cluster.muted.add(other)
@@ -420,7 +420,7 @@ def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("was_held_back", [False, True])
 def test_a_node_that_begins_bootstrap_late_does_not_wait_for_the_next_round(was_held_back: bool) -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.world.run(30_000)
     bootstrap, counters = cluster.nodes[1].bootstrap, cluster.nodes[1].ports.counters
     if was_held_back:

@@ -9,11 +9,11 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.interface.store import KeysPage, KeysRequest
 from tests.unit.bootstrap_cluster import (
     KEYS,
-    come_back_empty,
+    cluster_with_data,
     filled,
     is_marked_as_filling,
+    restart_with_empty_disk,
     set_bucket,
-    stocked,
     trees_equal,
     until_filled,
 )
@@ -28,7 +28,7 @@ def test_a_bootstrap_does_not_hold_back_a_key_with_one_replica() -> None:
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v", bucket=b"one"), PutResult)
         assert isinstance(cluster.put(1, key, b"v"), PutResult)  # Enough data to make the bootstrap take a while.
-    come_back_empty(cluster, 2)
+    restart_with_empty_disk(cluster, 2)
     cluster.world.run(10)
     assert not filled(cluster, 2)
     owned = [
@@ -53,8 +53,8 @@ def _view(cluster: SmallCluster, number: int, bucket: bytes) -> BucketView:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("n", ["2", "5"])
-def test_buckets_with_another_n_are_filled_as_well(n: str) -> None:
-    cluster = stocked(size=5)
+def test_a_bootstrap_also_copies_buckets_with_another_replica_count(n: str) -> None:
+    cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"special", n=n, r="2", w="2")
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"special", bucket=b"special", w=2), PutResult)
@@ -72,7 +72,7 @@ def test_buckets_with_another_n_are_filled_as_well(n: str) -> None:
 @pytest.mark.extended
 def test_a_bootstrap_also_fills_buckets_that_the_new_disk_does_not_know_yet() -> None:
     """The node has not yet learned of the bucket for which it holds these partitions."""
-    cluster = stocked(size=5)
+    cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
     cluster.wipe(2)
     cluster.boot(2)
@@ -84,9 +84,9 @@ def test_a_bootstrap_also_fills_buckets_that_the_new_disk_does_not_know_yet() ->
 @pytest.mark.extended
 def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> None:
     """The partition was held only for a bucket with a larger n. Once that n is lowered, no peer compares it."""
-    cluster = stocked(size=5)
+    cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")
-    come_back_empty(cluster, 2)
+    restart_with_empty_disk(cluster, 2)
     cluster.world.run(20)
     narrow = [p for p, placement in enumerate(cluster.nodes[2].view.placements_of(3)) if not placement.stores]
     listed = cluster.nodes[2].bootstrap.partitions
@@ -101,7 +101,7 @@ def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:
     cluster = SmallCluster(anti_entropy=True)
     plant(cluster, 2, b"k", record_of(b"v"))
     cluster.world.run(10)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     cluster.world.run(20)
     assert not filled(cluster, 3)
     until_filled(cluster, 3)

@@ -14,10 +14,10 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.store.bootstrap import REPLICA_WAIT_MS
 from tests.unit.bootstrap_cluster import (
     KEYS,
-    come_back_empty,
+    cluster_with_data,
     filled,
     is_marked_as_filling,
-    stocked,
+    restart_with_empty_disk,
     trees_equal,
     until_filled,
 )
@@ -26,9 +26,9 @@ from tests.unit.small_cluster import SmallCluster
 
 @pytest.mark.extended
 def test_a_bootstrap_waits_for_a_peer_that_is_down() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.kill(1)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     cluster.world.run(60_000)
     assert not filled(cluster, 3)
     assert cluster.nodes[3].bootstrap.waits_for() == [1]
@@ -41,9 +41,9 @@ def test_a_bootstrap_waits_for_a_peer_that_is_down() -> None:
 
 @pytest.mark.extended
 def test_a_node_that_waits_for_a_peer_pauses_between_exchanges() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.kill(1)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     cluster.world.run(10_000)
     before = cluster.counter("exchanges")
     cluster.world.run(60_000)
@@ -56,7 +56,7 @@ def test_a_bootstrap_needs_fewer_peers_with_a_larger_w() -> None:
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
     cluster.kill(1)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     until_filled(cluster, 3)
     assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
 
@@ -82,7 +82,7 @@ def test_a_peer_that_is_itself_bootstrapping_does_not_count_as_a_source() -> Non
 
 
 def test_two_bootstrapping_nodes_do_not_wait_for_each_other() -> None:
-    cluster = stocked()
+    cluster = cluster_with_data()
     cluster.wipe(2)
     cluster.wipe(3)
     cluster.join(2)
@@ -92,12 +92,12 @@ def test_two_bootstrapping_nodes_do_not_wait_for_each_other() -> None:
     assert trees_equal(cluster)
 
 
-def test_peers_with_full_disks_can_fill_an_empty_disk() -> None:
-    cluster = stocked()
+def test_peers_with_full_disks_can_bootstrap_an_empty_disk() -> None:
+    cluster = cluster_with_data()
     for number in (1, 2):
         cluster.engines[number].free = 0.0
     cluster.world.run(1_500)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     until_filled(cluster, 3)
     assert all(cluster.values(3, key) == [b"v-" + key] for key in KEYS)
 
@@ -112,19 +112,19 @@ def stops_answering(cluster: SmallCluster, number: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", [disk_fails, stops_answering])
-def test_a_connected_but_failing_peer_is_named(trouble: Callable[[SmallCluster, int], None]) -> None:
-    cluster = stocked()
+def test_a_bootstrap_names_a_connected_but_failing_peer(trouble: Callable[[SmallCluster, int], None]) -> None:
+    cluster = cluster_with_data()
     trouble(cluster, 1)
     cluster.world.run(1_500)
-    come_back_empty(cluster, 3)
+    restart_with_empty_disk(cluster, 3)
     cluster.world.run(60_000)
     assert not filled(cluster, 3)
     assert cluster.nodes[3].bootstrap.waits_for() == [1]
     assert all(cluster.values(3, key, r=1) == [b"v-" + key] for key in KEYS)
 
 
-def test_single_partitions_can_be_filled_again() -> None:
-    cluster = stocked()
+def test_single_partitions_can_be_bootstrapped_again() -> None:
+    cluster = cluster_with_data()
     bootstrap = cluster.nodes[3].bootstrap
     cluster.cut(1, 3)
     cluster.cut(2, 3)

@@ -118,7 +118,7 @@ def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() ->
     bench.keep(5)
 
 
-def test_a_hint_that_was_written_to_meanwhile_is_not_removed() -> None:
+def test_a_hint_that_was_updated_during_its_delivery_is_not_removed() -> None:
     bench = HintStoreFixture()
     bench.keep(3)
     ((stored_key, stored),) = bench.store.page(3, b"", 10)

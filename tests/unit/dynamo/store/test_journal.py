@@ -192,7 +192,7 @@ def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
     assert sent(cluster, LeafKeys)
 
 
-def test_repair_sends_no_new_messages_before_the_level_is_raised():
+def test_repair_sends_no_new_message_types_before_the_feature_level_is_raised():
     cluster = filled(50, level=10)
     write(cluster, [2], [b"missed"])
     assert exchange(cluster, 1, 2).received == 1

@@ -136,7 +136,7 @@ def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: TreeFixture)
     assert bench.exact()
 
 
-def test_a_fresh_store_is_ready_immediately() -> None:
+def test_the_hash_trees_of_a_new_store_are_ready_immediately() -> None:
     bench = TreeFixture()
     assert bench.trees.report() == {"partitions": PARTITIONS, "ready": PARTITIONS, "damaged_records": 0}
     assert bench.trees.schemes() == [1]
@@ -184,7 +184,7 @@ def test_a_damaged_saved_tree_costs_only_one_scan(bench: TreeFixture, index: int
 
 
 @pytest.mark.sources
-def test_a_tree_that_was_not_ready_is_not_saved(bench: TreeFixture) -> None:
+def test_an_unfinished_hash_tree_is_not_saved(bench: TreeFixture) -> None:
     bench.walk_past(2)
     bench.restart()
     assert not bench.trees.ready(1, 1)
@@ -192,7 +192,7 @@ def test_a_tree_that_was_not_ready_is_not_saved(bench: TreeFixture) -> None:
     assert bench.exact()
 
 
-def test_damage_that_was_known_at_the_stop_is_checked_again(bench: TreeFixture) -> None:
+def test_damage_that_was_known_at_shutdown_is_checked_again_after_a_restart(bench: TreeFixture) -> None:
     mend = bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     bench.settle()
@@ -217,7 +217,7 @@ def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Tre
 
 @pytest.mark.sources
 @pytest.mark.parametrize("written", range(5))
-def test_a_write_during_the_scan_counts_once(bench: TreeFixture, written: int) -> None:
+def test_a_write_during_a_tree_scan_counts_once(bench: TreeFixture, written: int) -> None:
     """The key is behind, at or ahead of the scan, and is written in the same turn or long before the next step."""
     for turns in (0, 1):
         bench.walk_past(3)
@@ -258,7 +258,7 @@ def test_a_removal_during_the_scan_is_counted_correctly(bench: TreeFixture) -> N
         bench.fill()
 
 
-def test_the_scan_waits_while_the_disk_has_failed(bench: TreeFixture) -> None:
+def test_a_tree_scan_waits_while_the_disk_is_failing(bench: TreeFixture) -> None:
     bench.trees.rebuild(1)
     bench.node.read_only_mode.enter(Cause.DISK_FAILED, "the disk is full")
     bench.run(5_000)
@@ -283,7 +283,7 @@ def test_a_scan_step_is_bounded_in_bytes(bench: TreeFixture, monkeypatch: pytest
 
 @pytest.mark.sources
 @pytest.mark.parametrize("walked", [0, 2, 4])
-def test_a_damaged_record_counts_as_absent_wherever_the_scan_is(bench: TreeFixture, walked: int) -> None:
+def test_a_damaged_record_counts_as_absent_at_any_stage_of_a_tree_scan(bench: TreeFixture, walked: int) -> None:
     if walked:
         bench.walk_past(walked)
     bench.damage(KEYS[2])
@@ -356,7 +356,7 @@ def test_untrackable_amounts_of_damage_only_cause_extra_scans(
 # Buckets with another n.
 
 
-def test_a_bucket_with_another_n_has_trees_of_its_own() -> None:
+def test_a_bucket_with_another_replica_count_has_its_own_hash_trees() -> None:
     cluster = SmallCluster(3, PARTITIONS)
     for number in range(20):
         cluster.put(1, b"k%d" % number, b"v")

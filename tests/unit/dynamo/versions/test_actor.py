@@ -76,7 +76,7 @@ def test_no_actor_id_is_issued_twice_over_any_number_of_crashes(incarnations: li
     assert minted == sorted(set(minted))
 
 
-def test_a_fresh_store_begins_above_every_epoch_of_its_former_incarnation() -> None:
+def test_a_new_store_starts_above_every_epoch_of_the_nodes_former_incarnation() -> None:
     former = first_epoch(NOW_MS, (1 << BIRTH_RANDOM_BITS) - 1)
     assert first_epoch(NOW_MS + 2_000, 0) > former + 100_000
 

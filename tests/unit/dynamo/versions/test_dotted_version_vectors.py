@@ -95,14 +95,14 @@ def test_last_write_wins_never_prefers_a_write_over_its_causal_successor():
 
 
 @pytest.mark.parametrize(("ttl_ms", "expiry_ms"), [(-1, 1_500), (0, 0), (20, 1_020)])
-def test_a_puts_ttl_overrides_the_buckets(ttl_ms, expiry_ms):
+def test_the_ttl_of_a_put_overrides_the_bucket_ttl(ttl_ms, expiry_ms):
     node = Replica(1)
     node.put(b"v", bucket_ttl_ms=500, ttl_ms=ttl_ms)
     assert node.record.siblings[0].expiry_ms == expiry_ms
     assert values(node.record, 1_500) == ([] if expiry_ms else [b"v"])
 
 
-def test_a_foreign_context_and_too_many_siblings_are_refused():
+def test_a_context_of_another_key_and_too_many_siblings_are_refused():
     node = Replica(1)
     with pytest.raises(CallerError, match="another key"):
         node.put(b"v", Context({}, 0, key_hash=1))

@@ -76,7 +76,7 @@ def test_a_failed_epoch_reservation_fences_the_node() -> None:
     assert store.failures
 
 
-def test_epochs_of_another_cluster_are_skipped_without_a_pause() -> None:
+def test_epochs_of_another_cluster_are_skipped_without_blocking_writes() -> None:
     """Puts go on while the disk reserves the new epochs."""
     store = Store()
     epochs = store.open()

@@ -15,7 +15,7 @@ HOUR_MS = 3_600_000
 walls = st.integers(NOW_MS - 2 * HOUR_MS, NOW_MS + 2 * HOUR_MS) | st.sampled_from([0, NOW_MS, 2 * NOW_MS])
 
 
-def test_a_tick_follows_the_wall_clock_when_that_advances() -> None:
+def test_a_clock_tick_follows_the_wall_clock_when_that_advances() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     assert clock.tick(NOW_MS) == NOW_MS << LOGICAL_BITS
     assert clock.tick(NOW_MS + 1) == NOW_MS + 1 << LOGICAL_BITS
@@ -28,7 +28,7 @@ def test_ticks_within_one_millisecond_count_up_and_carry_into_the_next() -> None
     assert clock.tick(NOW_MS + 1) == times[-1] + 1
 
 
-def test_ticks_grow_while_the_wall_clock_goes_back() -> None:
+def test_clock_ticks_increase_while_the_wall_clock_goes_back() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     before = clock.tick(NOW_MS)
     assert clock.tick(NOW_MS - HOUR_MS) == before + 1
@@ -58,7 +58,7 @@ def test_the_clock_follows_a_peer_only_up_to_the_allowed_skew() -> None:
     assert clock.tick(NOW_MS) == believable + 1
 
 
-def test_an_older_time_of_a_peer_changes_nothing() -> None:
+def test_an_older_timestamp_from_a_peer_does_not_change_the_clock() -> None:
     clock = HybridLogicalClock(SKEW_MAX_MS)
     time = clock.tick(NOW_MS)
     assert clock.observe(NOW_MS - HOUR_MS << LOGICAL_BITS, NOW_MS)

@@ -84,7 +84,7 @@ def test_a_known_ring_that_is_not_durable_yet_is_awaited() -> None:
     assert node.learn(two).state_to_sync() is None, "nothing is written twice"
 
 
-def test_the_durable_state_survives_its_encoding() -> None:
+def test_the_durable_voter_state_round_trips_through_its_encoding() -> None:
     one, two = ring(1), ring(2, (1, 2), b"\x00more")
     voter = chain(2, one)
     vote(voter, one, Ballot(3, 1), two)
@@ -178,7 +178,7 @@ def test_a_lone_voter_decides_by_itself() -> None:
     assert decide({1: lone}, 1, ring(2, (1, 2))) == ring(2, (1, 2))
 
 
-def test_the_highest_vote_among_the_promises_is_proposed() -> None:
+def test_a_proposer_adopts_the_highest_vote_among_the_promises() -> None:
     proposer = attempt((1, 2, 3, 4, 5))
     base, ballot = proposer.base.id, proposer.ballot
     proposer = Proposer(proposer.base, Ballot(9, 1), proposer.value, rc.Accepted(Ballot(2, 2), ring(2, body=b"low")))
@@ -212,7 +212,7 @@ def test_a_vote_counts_once_per_voter_of_the_base_ring_and_only_for_its_attempt(
     assert end_of(proposer) is End.DECIDED
 
 
-def test_an_attempt_is_outbid_when_too_few_voters_are_left() -> None:
+def test_a_proposal_is_outbid_when_too_few_voters_are_left() -> None:
     proposer = attempt((1, 2, 3, 4))
     base, ballot = proposer.base.id, proposer.ballot
     for _ in range(2):
@@ -225,7 +225,7 @@ def test_an_attempt_is_outbid_when_too_few_voters_are_left() -> None:
     assert again.ballot == Ballot(8, 1)
 
 
-def test_an_attempt_on_an_old_ring_ends_with_the_newer_one() -> None:
+def test_a_proposal_on_an_old_ring_ends_by_learning_the_newer_one() -> None:
     proposer = attempt()
     refused = rc.Refusal(proposer.base.id, proposer.ballot, Reason.OUTDATED, ring=ring(4))
     proposer.on_reply(2, refused)
@@ -271,7 +271,7 @@ def test_an_attempt_reports_that_it_is_late_only_once() -> None:
     assert proposer.on_reply(2, rc.Promise(proposer.base.id, proposer.ballot, None)) == []
 
 
-def test_a_restart_does_not_use_a_ballot_again() -> None:
+def test_a_restarted_proposer_does_not_reuse_a_ballot() -> None:
     node = chain(1, ring(1))
     held = node.begin(ring(2, body=b"before"))
     state = held.state_to_sync()
@@ -320,7 +320,7 @@ def test_a_ring_of_another_cluster_is_refused_by_name() -> None:
     assert node.ring == ring(1)
 
 
-def test_rings_are_ordered_by_force_and_then_by_version_and_gaps_do_not_matter() -> None:
+def test_rings_are_ordered_by_force_count_and_then_by_version() -> None:
     node = chain(1, ring(3))
     assert save(node.learn(ring(2))) is Verdict.OLDER
     assert save(node.learn(ring(3))) is Verdict.KNOWN
@@ -330,7 +330,7 @@ def test_rings_are_ordered_by_force_and_then_by_version_and_gaps_do_not_matter()
     assert node.ring == ring(5, forced=1)
 
 
-def test_a_fork_is_kept_and_reported_until_another_force() -> None:
+def test_a_ring_fork_is_kept_and_reported_until_another_force() -> None:
     ours, theirs = ring(5, (1,), b"ours", forced=1), ring(5, (2,), b"theirs", forced=1)
     node = chain(1, ours)
     assert save(node.learn(theirs)) is Verdict.FORKED
@@ -368,7 +368,7 @@ def test_ballots_are_ordered_by_round_and_then_by_member() -> None:
 @pytest.mark.sources
 def test_a_proposer_that_ignores_votes_is_caught() -> None:
     with caught("a-proposer-ignores-earlier-votes"):
-        test_the_highest_vote_among_the_promises_is_proposed()
+        test_a_proposer_adopts_the_highest_vote_among_the_promises()
 
 
 @pytest.mark.sources

@@ -71,7 +71,7 @@ def test_a_wiped_voter_does_not_trust_a_lagging_peer() -> None:
 
 
 @pytest.mark.parametrize(("voters", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
-def test_enough_voters_must_remember_to_intersect_every_majority(voters: int, needed: int) -> None:
+def test_voter_recovery_needs_enough_intact_voters_to_intersect_every_majority(voters: int, needed: int) -> None:
     one = ring(1, tuple(range(1, voters + 1)))
     wiped = chain(1, one, Memory.LOST)
     for count in range(1, voters):
@@ -152,7 +152,7 @@ def test_a_non_voting_member_recovers_as_well() -> None:
     assert recover_voter(wiped, chains).memory is Memory.RECOVERED
 
 
-def test_members_that_were_all_restored_to_the_middle_of_a_vote_start_to_vote() -> None:
+def test_members_that_were_all_restored_in_the_middle_of_a_vote_can_vote_again() -> None:
     """They must behave like a new cluster, or each would wait forever for the old votes to be settled."""
     one = ring(1)
     chains = {number: chain(number, one) for number in (1, 2, 3)}
@@ -231,7 +231,7 @@ def test_a_wiped_lone_voter_votes_immediately_unless_it_finds_that_it_had_peers(
     assert decide({1: wiped}, 1, ring(3, (1,), forced=1)).version == 3
 
 
-def test_answers_from_wiped_voters_strangers_and_earlier_requests_do_not_count() -> None:
+def test_recovery_ignores_answers_from_wiped_voters_non_members_and_earlier_requests() -> None:
     one = ring(1, (1, 2, 3))
     wiped = chain(1, one, Memory.LOST)
     forgetful = [chain(2, one, Memory.LOST), chain(3, one, Memory.ABSTAINING)]
@@ -280,7 +280,7 @@ def test_a_recovery_that_not_all_voters_answered_may_have_missed_a_forced_ring()
 
 
 @pytest.mark.parametrize(("answering", "memory"), [((3, 4, 5), Memory.LOST), ((1, 3, 4, 5, 6), Memory.RECOVERED)])
-def test_a_recovery_that_all_have_answered_is_kept_through_later_rings(
+def test_a_recovery_that_all_voters_answered_stays_valid_through_later_rings(
     answering: tuple[int, ...], memory: Memory
 ) -> None:
     """A forced ring that leaves out what was decided after the loss may be as old as the ring before that."""
@@ -296,7 +296,7 @@ def test_a_recovery_that_all_have_answered_is_kept_through_later_rings(
         assert wiped.memory is expected, "whatever is forced upon a forced ring is worth no less"
 
 
-def test_a_ring_forced_on_a_base_before_the_recovered_one_needs_a_new_recovery() -> None:
+def test_a_ring_forced_on_a_base_older_than_the_recovery_needs_a_new_recovery() -> None:
     three = ring(3)
     for base, memory in ((ring(2), Memory.LOST), (three, Memory.RECOVERED), (ring(9), Memory.RECOVERED)):
         wiped = chain(1, three, Memory.LOST)

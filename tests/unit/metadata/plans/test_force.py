@@ -111,7 +111,7 @@ def test_forcing_a_ring_ends_a_plan_and_keeps_the_replicas_that_serve_reads() ->
     assert [one.number for one in through(late).members] == [1, 2, 5]
 
 
-def test_a_member_that_had_stopped_for_good_counts_as_lost_too() -> None:
+def test_force_also_removes_a_member_that_was_declared_stopped() -> None:
     ring = ring_of(5)
     first = start(ring, plan_leave(ring, [2], [DEFAULT], stopped=True))
     forced, _ = plan_force(first, [3], [DEFAULT])

@@ -38,7 +38,7 @@ def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
 
 
 @pytest.mark.extended
-def test_a_region_joins_by_one_plan_and_leaves_by_one() -> None:
+def test_a_region_joins_in_one_plan_and_leaves_in_one_plan() -> None:
     cluster = with_waiting_region()
     cluster.wait_to_join(7, region="ap")
     plan = cluster.plan(1, JOIN)
@@ -141,7 +141,7 @@ def test_a_region_that_is_lost_for_good_is_removed_as_a_whole() -> None:
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 
-def test_a_bucket_that_moves_to_another_region_reports_that_until_it_has_arrived() -> None:
+def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_complete() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
     cluster.in_haste = False
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"carts", {"regions": "us"}, reply))

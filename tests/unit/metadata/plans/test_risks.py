@@ -13,7 +13,7 @@ from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.plans.risks import RISKS_MAX, permanently_refused, risks
 from quorate.metadata.plans.succession import advance_stage, with_buckets, with_changes
 from tests.property.transition_model import member
-from tests.unit.bootstrap_cluster import come_back_empty, stocked
+from tests.unit.bootstrap_cluster import cluster_with_data, restart_with_empty_disk
 
 
 def cluster(hosts: str, table: BucketTable) -> ClusterMetadata:
@@ -32,7 +32,7 @@ def test_the_defaults_of_a_cluster_of_several_hosts_are_safe() -> None:
         assert found(cluster(hosts, BucketTable(copies))) == []
 
 
-def test_each_risk_is_named_with_its_remedy() -> None:
+def test_each_durability_risk_is_named_with_its_remedy() -> None:
     ((bucket, text, remedy),) = found(cluster("a", BucketTable(1)))
     assert (bucket, text) == (None, "a single copy") and "quorate start --join" in remedy
     assert found(cluster("aaa", BucketTable()))[0][1] == "all copies are on one host"
@@ -57,21 +57,21 @@ def test_following_the_advice_removes_the_risk() -> None:
         assert found(changed) == []
 
 
-def test_copies_that_are_still_being_made_do_not_count() -> None:
+def test_copies_that_are_still_being_made_do_not_count_towards_durability() -> None:
     present = cluster("abc", BucketTable(1))
     begun = with_buckets(present, BucketTable(3))
     assert found(begun)[0][1] == "copies are still being made"
     assert found(advance_stage(begun)) == []
 
 
-def test_many_buckets_take_few_lines() -> None:
+def test_the_risk_report_for_many_buckets_takes_few_lines() -> None:
     table = BucketTable(buckets={b"b%d" % number: BucketSettings(w=1) for number in range(100)})
     rows = found(cluster("abc", table))
     assert len(rows) == RISKS_MAX + 1 and rows[-1][1] == f"{100 - RISKS_MAX} more buckets are at risk"
 
 
 def test_status_warns_until_a_lost_disk_is_filled() -> None:
-    nodes = stocked()
+    nodes = cluster_with_data()
 
     def warnings() -> list[str]:
         answer = nodes.call(nodes.nodes[1].status)
@@ -79,7 +79,7 @@ def test_status_warns_until_a_lost_disk_is_filled() -> None:
         return [warning["text"] for warning in answer.document["warnings"]]
 
     assert warnings() == []
-    come_back_empty(nodes, 2)
+    restart_with_empty_disk(nodes, 2)
     assert warnings() == ["the replicas on n2 are still being filled"]
     nodes.world.run(30_000)
     assert warnings() == []
@@ -117,7 +117,7 @@ def test_buckets_that_need_more_nodes_than_remain_are_reported() -> None:
         assert permanently_refused(metadata) == []
 
 
-def test_hosts_count_within_each_region() -> None:
+def test_durability_risks_count_hosts_within_each_region() -> None:
     places = zip("abcddd", ["eu"] * 3 + ["us"] * 3, strict=True)
     members = [
         msgspec.structs.replace(member(number), host=host, region=region)

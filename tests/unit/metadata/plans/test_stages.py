@@ -18,7 +18,7 @@ from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.stages import LONG_AGO_MS, abort, next_stage, steady_ring, with_connect_stage
 from quorate.metadata.plans.advance import Waiting, may_advance
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_replace, plan_weight, start
-from tests.property.transition_model import Model, State, chain, member
+from tests.property.transition_model import Model, State, member, ring_chain
 from tests.unit.dynamo.ring.staged_rings import DEFAULT, ring_of, through
 
 
@@ -103,7 +103,7 @@ def test_a_change_that_moves_no_replica_takes_one_ring_version() -> None:
     assert plan.moves == [] and plan.copied == {3: 0}
 
 
-def test_moving_owners_goes_through_stages_even_if_all_members_are_replicas() -> None:
+def test_moving_token_owners_needs_stages_even_if_all_members_are_replicas() -> None:
     """With n=3, nothing moves among three nodes, but a bucket with n=1 may be created at any time."""
     ring = ring_of(3)
     plan = plan_weight(ring, [2], 2, [DEFAULT])
@@ -128,7 +128,7 @@ def test_a_plan_lists_the_data_that_moves() -> None:
     assert shares[4].copies[1] == (0, 16) and plan.warnings == []
 
 
-def test_equal_changes_give_the_same_plan_and_others_do_not() -> None:
+def test_equal_changes_give_the_same_plan_id_and_different_ones_do_not() -> None:
     ring = ring_of(4)
     ids = [
         plan_leave(ring, [2], [DEFAULT]).id,
@@ -228,7 +228,7 @@ def test_different_changes_on_one_ring_give_different_plans() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 8, 20])
-def test_a_member_of_twice_the_weight_carries_twice_as_much(count: int) -> None:
+def test_a_member_with_twice_the_weight_stores_twice_as_much(count: int) -> None:
     ring = ring_of(count, 1024)
     after = plan_weight(ring, [1], 2, [Quorum(1, 1, 1)]).after
     others = [after.owners.count(number) for number in range(2, count + 1)]
@@ -240,7 +240,7 @@ def test_a_member_of_twice_the_weight_carries_twice_as_much(count: int) -> None:
 
 
 def test_a_plan_reports_what_it_waits_for() -> None:
-    first, second = chain((1, 2, 3), (4, 1, 2))[1:3]
+    first, second = ring_chain((1, 2, 3), (4, 1, 2))[1:3]
     names = {number: f"n{number}" for number in range(1, 5)}
     placements = JointPlacements(first)
     waiting = may_advance(placements, {1: 2, 2: 2}, {4: 1}, [DEFAULT])
@@ -270,7 +270,7 @@ def test_wait_messages_use_the_right_singular_and_plural(waiting: Waiting, text:
 
 
 def test_a_plan_is_paced_by_the_smallest_quorums_that_guarantee_consistency() -> None:
-    second = JointPlacements(chain((1, 2, 3), (4, 1, 2))[2])
+    second = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
     assert may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 1)]) is None
     waiting = may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 3)])
@@ -278,7 +278,7 @@ def test_a_plan_is_paced_by_the_smallest_quorums_that_guarantee_consistency() ->
 
 
 def test_a_joining_node_syncs_with_all_reachable_replicas_and_waits_for_enough_of_them() -> None:
-    placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
+    placed = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert sources_awaited(placed.sides[0], [], [], [], [DEFAULT]) == [1, 2, 3]
     assert sources_awaited(placed.sides[0], [1, 2], [], [], [DEFAULT]) == [3], "3 can be asked, so it is"
     assert sources_awaited(placed.sides[0], [1, 2], [], [3], [DEFAULT]) == []
@@ -290,7 +290,7 @@ def test_a_joining_node_syncs_with_all_reachable_replicas_and_waits_for_enough_o
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 5])
-def test_a_copy_is_filled_when_it_has_every_surviving_write(n: int) -> None:
+def test_a_new_replica_is_complete_when_it_has_every_surviving_write(n: int) -> None:
     """Tries every W, every set of replicas that lost their copies, and every set that may hold a write."""
     replicas = tuple(range(1, n + 1))
     subsets = [chosen for size in range(n + 1) for chosen in combinations(replicas, size)]
@@ -327,7 +327,7 @@ TO_READ_NEW = [DECIDE, *[("adopt", node, 1) for node in (1, 2, 3, 4)], ("compare
 def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
     """scylladb#5252: a write sent under the old ring arrives during the switch, and counts on a replica that is not
     read."""
-    model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *TO_READ_NEW)
     _, accepted, held = state.writes[0]
     assert model.acknowledged(0, accepted)
@@ -336,9 +336,9 @@ def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledge
         assert model.step(state, ("deliver", 1, node)) is None, "the late one is refused as stale"
 
 
-def test_a_read_by_the_old_ring_sees_writes_by_the_new_one_or_fails() -> None:
+def test_a_read_under_the_old_ring_sees_writes_under_the_new_one_or_fails() -> None:
     """This reproduces the race of scylladb#6128."""
-    model = Model(chain((1, 2, 3), (4, 1, 2)), DEFAULT)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((3,)), *TO_READ_NEW)
     assert model.step(state, DECIDE) is None, "nobody has confirmed READ_NEW"
     state = play(model, state, ("adopt", 1, 1))
@@ -357,7 +357,7 @@ def joint_tally(sides, asked, gone) -> PutTally:
 
 def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
     """The verdict of a put in READ_OLD of {1, 2, 3} to {4, 1, 2}, of five nodes of which some are dead."""
-    placed = JointPlacements(chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
+    placed = JointPlacements(ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
     assert placed.sides == ((1, 2, 3), (4, 1, 2)) and placed.fallbacks == (5,)
     asked = {home: home for home in placed.write_replicas if home not in dead or strict}
     gone = [home for home in placed.write_replicas if home in dead]
@@ -370,7 +370,7 @@ def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
 
 def joint_put_of_four(dead: tuple[int, ...]) -> int:
     """Return the verdict of such a put among four nodes that are all replicas. The `dead` ones are known to be down."""
-    placed = JointPlacements(chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
+    placed = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
     assert placed.fallbacks == ()
     tally = joint_tally(placed.sides, {home: home for home in placed.write_replicas if home not in dead}, dead)
     if not tally.joint.suffice(tally.awaited):
@@ -391,7 +391,7 @@ def test_writes_continue_if_the_joining_node_dies() -> None:
         assert joint_put_of_four(dead) == SUCCEED, "where no fallback is left, a side borrows from the other"
     assert joint_put_of_four((1, 2)) == SUCCEED, "two nodes hold it"
     assert joint_put_of_four((1, 2, 3)) == FAIL
-    joint = chain((1, 2, 3, 5), (4, 1, 2, 5))[1]
+    joint = ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]
     waiting = may_advance(JointPlacements(joint), dict.fromkeys((1, 2, 3, 5), 2), {}, [DEFAULT])
     assert waiting is not None and waiting.members == (4,), "no stage comes that would read the dead joiner"
     assert JointPlacements(abort(joint)).of(0, 3).sides == ((1, 2, 3),)

@@ -57,7 +57,7 @@ def test_a_cluster_that_grows_from_one_node_raises_its_replica_count(monkeypatch
     assert seen == [[(2, 2, 2)] * 2 + [(1, 1, 1)]] + [[(3, 2, 2)] * 2 + [(1, 1, 1)]] * 3
 
 
-def test_workers_of_a_machine_are_one_host() -> None:
+def test_the_workers_of_one_machine_count_as_one_host() -> None:
     workers = [msgspec.structs.replace(member(number), name=f"n1.{number}", host="h1") for number in (1, 2, 3)]
     assert hosts_of(workers) == 1
     assert hosts_of([*workers, member(4)]) == 2
@@ -76,7 +76,7 @@ def test_the_replica_count_never_drops_automatically() -> None:
     assert through(survivors).buckets.properties(DEFAULTS).n == 3
 
 
-def test_n_r_and_w_need_a_plan_and_other_properties_one_ring_version() -> None:
+def test_changing_n_r_or_w_needs_a_plan_and_other_properties_need_one_ring_version() -> None:
     present = cluster(3)
     lasting = with_buckets(present, present.buckets.changed(b"a", {"ttl": "9", "conflicts": "lww"}))
     assert lasting.ring.transition is None and lasting.ring.version == 2

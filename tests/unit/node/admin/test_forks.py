@@ -65,7 +65,7 @@ def test_the_list_of_ancestors_is_bounded() -> None:
     assert of_value(ring).past == [older.id.digest for older in rings[-PAST_MAX - 1 : -1]]
 
 
-def test_forks_with_different_voters_are_left_to_operators(caplog: pytest.LogCaptureFixture) -> None:
+def test_ring_forks_with_different_voters_are_left_to_the_operator(caplog: pytest.LogCaptureFixture) -> None:
     """Two halves of a cluster were forced, and each would keep deciding separately."""
     cluster = SmallCluster()
     node = cluster.nodes[1]

@@ -43,7 +43,7 @@ def test_all_members_accept_both_secrets_before_the_old_one_is_dropped() -> None
     assert [secrets_of(cluster, number) for number in (1, 2, 3)] == [[new]] * 3
 
 
-def test_the_status_of_the_cluster_shows_an_unfinished_change() -> None:
+def test_status_shows_an_unfinished_secret_rotation() -> None:
     cluster = MembershipCluster()
     shown = []
     for step in ("status", "begin", "finish"):
@@ -125,7 +125,7 @@ def test_a_newly_joined_node_is_sent_the_secrets() -> None:
     assert found.secrets == [SECRET]
 
 
-def test_a_node_that_has_left_is_disconnected_by_one_that_missed_the_start_of_the_rotation() -> None:
+def test_a_departed_node_is_disconnected_by_a_member_that_missed_the_start_of_the_rotation() -> None:
     """The node learns of the whole rotation at once, and never sees a ring with both pairs."""
     cluster = MembershipCluster(5)
     cluster.begin(1, MembershipChange("leave", "n5"))

@@ -31,7 +31,7 @@ def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("between", ["lww", "siblings"])
 @pytest.mark.parametrize("delete", [False, True])
-def test_writes_made_while_the_bucket_was_always_writable_again_are_not_lost(between: str, delete: bool) -> None:
+def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost(between: str, delete: bool) -> None:
     cluster = SmallCluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
     configure(cluster, first, conflicts="none")
@@ -98,7 +98,7 @@ def test_a_write_in_flight_is_not_acknowledged_if_another_was_decided_without_it
     assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
 
 
-def test_a_second_round_that_comes_too_late_writes_nothing() -> None:
+def test_a_second_round_that_arrives_after_a_conversion_writes_nothing() -> None:
     cluster = SmallCluster(3)
     first = cluster.preference_list(b"k")[0][0]
     configure(cluster, first, conflicts="none")

@@ -103,7 +103,7 @@ def test_a_forwarded_ttl_change_reports_the_previous_ttl(after_ms: int, strings_
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("later_writes", [0, 100])
-def test_a_first_attempt_that_arrives_late_is_not_applied(later_writes: int) -> None:
+def test_a_first_attempt_that_arrives_after_its_retry_is_not_applied(later_writes: int) -> None:
     scene = ForwardingScenario()
     scene.send(INCREMENT)
     scene.fail("pause", 0)
@@ -173,7 +173,7 @@ def test_a_refused_retry_also_cancels_the_first_attempt() -> None:
     assert scene.value() == []
 
 
-def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> None:
+def test_a_key_keeps_one_receipt_for_each_forwarding_node_even_after_that_node_restarts() -> None:
     scene = ForwardingScenario()
     for _ in range(2):
         for _ in range(20):
@@ -187,7 +187,7 @@ def test_a_key_keeps_one_receipt_for_each_sender_also_after_its_restart() -> Non
     assert [len(sender.results) for sender in decode_register(body).senders] == [1]
 
 
-def test_a_paused_leader_is_replaced_for_a_node_that_is_no_replica() -> None:
+def test_a_paused_leader_is_replaced_for_requests_from_a_non_replica() -> None:
     scene = ForwardingScenario(5)
     scene.send(INCREMENT)
     scene.cluster.world.run(500)
@@ -206,7 +206,7 @@ def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() ->
     assert scene.value() == [b"new"]
 
 
-def test_without_a_majority_the_outcome_is_unknown() -> None:
+def test_a_forwarded_write_without_a_majority_has_an_unknown_outcome() -> None:
     scene = ForwardingScenario()
     scene.send(INCREMENT)
     scene.cluster.kill(scene.second)

@@ -54,7 +54,7 @@ def test_a_write_is_still_recognised_after_its_version_vector_is_shortened() -> 
     assert result.context.clock == stored.clock, "the writer can go on with it"
 
 
-def test_a_damaged_marker_of_forgotten_votes_still_counts() -> None:
+def test_a_damaged_marker_of_forgotten_votes_still_keeps_the_voter_from_voting() -> None:
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
     cluster.world.run(3_000)
     version = cluster.nodes[3].view.version

@@ -124,7 +124,9 @@ def test_restored_records_reach_the_copies_in_other_regions(node: int) -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_copy_with_a_failing_disk_refuses_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_in_another_region_refuses_a_copied_record_if_its_disk_is_failing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def fail(*arguments: object) -> None:
         raise StorageError("input/output error")
 
@@ -178,7 +180,7 @@ def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(
 
 
 @pytest.mark.extended
-def test_a_region_that_is_too_small_does_not_take_over() -> None:
+def test_a_region_that_is_too_small_does_not_become_the_deciding_region() -> None:
     cluster = cluster_with_values(7, ("eu", "af", "us", "eu", "us", "eu", "us"))
     force(cluster, 3, (1, 4, 6))
     check(cluster, b"first")
@@ -214,7 +216,7 @@ def test_force_names_every_bucket_that_loses_anything() -> None:
 
 
 @pytest.mark.extended
-def test_a_deciding_region_that_lost_all_disks_is_filled_from_the_copies() -> None:
+def test_a_deciding_region_that_lost_all_disks_is_refilled_from_other_regions() -> None:
     cluster = cluster_with_values(anti_entropy=True)
     for number in EU:
         cluster.wipe(number)
@@ -266,7 +268,7 @@ def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("aborted", [False, True])
 @pytest.mark.parametrize("named", ["eu", "eu,af"])
-def test_a_region_that_a_bucket_names_is_rebuilt(named: str, aborted: bool) -> None:
+def test_a_lost_region_that_a_bucket_names_can_be_rebuilt(named: str, aborted: bool) -> None:
     cluster = cluster_with_values(10, ("eu", "us", "ap") * 3 + ("af",), named)
     force(cluster, 2, (*EU, 10))
     write(cluster, 2, b"second")

@@ -120,7 +120,7 @@ def test_trees_stay_whole_under_logged_and_direct_writes_crashes_and_collections
 
 @pytest.mark.slow
 @both_kinds
-def test_stored_pages_that_logged_writes_replace_are_removed(conflicts: Conflicts):
+def test_stored_pages_are_removed_when_logged_writes_replace_them(conflicts: Conflicts):
     cluster, replicas = busy_hash(conflicts)
     change_fields(cluster, replicas[0], range(200), "a" * 200)
     cluster.world.run(2 * DRAINED_MS)
@@ -155,7 +155,7 @@ def test_a_hint_keeps_the_logged_pages_of_its_older_tree():
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("keeps_reading", [False, True])
-def test_a_replaced_tree_stays_while_a_reader_uses_it(keeps_reading: bool):
+def test_a_replaced_page_tree_is_kept_while_a_reader_uses_it(keeps_reading: bool):
     cluster, (first, *_) = busy_hash("siblings")
     node = cluster.nodes[first]
     reader: PagedMembers = paged_reads.members(node, (b"b", b"k"), cluster.get(first, b"k").collection)
@@ -191,7 +191,7 @@ def test_a_snapshot_includes_the_pages_that_were_logged_when_it_was_taken(wait_m
 
 
 @pytest.mark.extended
-def test_a_slow_replica_catches_up_with_the_entries_that_came_during_its_fetch():
+def test_a_slow_replica_catches_up_with_log_entries_that_arrived_during_its_fetch():
     cluster, (first, _, slow) = busy_hash("siblings")
     cluster.kill(slow)
     change_fields(cluster, first, range(40, 50), "missed")

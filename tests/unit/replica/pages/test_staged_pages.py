@@ -6,7 +6,7 @@ from quorate.base.keyspace import ALL_BUCKETS, split_storage_key, stored_bucket
 from tests.unit.membership_cluster import MembershipCluster
 
 
-def test_a_staged_bucket_is_not_mistaken_for_the_live_one() -> None:
+def test_the_pages_of_a_bucket_being_loaded_are_not_mistaken_for_live_ones() -> None:
     cluster = MembershipCluster(1)
     node = cluster.nodes[1]
     cluster.call(lambda reply: node.delete_buckets([ALL_BUCKETS], reply))

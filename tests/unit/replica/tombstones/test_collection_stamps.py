@@ -68,7 +68,7 @@ def test_a_member_that_joined_later_has_missed_no_collection() -> None:
     assert other.merge_peer_stamps(founder.stamps, 2) == [] and not other.missed
 
 
-def test_a_restored_founder_ignores_its_own_later_collections() -> None:
+def test_a_restored_founder_ignores_tombstone_collections_that_it_ran_after_the_snapshot() -> None:
     earlier, later = make_stamp(1, 10), make_stamp(1, 20)
     other = {0: (earlier, earlier), 1: (at(30), at(30)), 2: (earlier, earlier)}
     founder = CollectionStamps({0: (later, later), 1: (at(30), at(30)), 2: (later, 0), 3: (later, later)})

@@ -66,7 +66,7 @@ def test_backup_coverage_counts_only_replicas_if_there_are_no_fallbacks() -> Non
     assert uncovered(BucketTable(3), 1, 2, nodes=3) == PARTITIONS
 
 
-def test_a_node_that_lacks_writes_counts_as_missing() -> None:
+def test_a_node_that_lacks_writes_counts_as_missing_from_a_backup() -> None:
     everything = list(range(PARTITIONS))
     assert uncovered(STRICT, n1=everything) == 0
     assert uncovered(STRICT, 2, n1=everything) == uncovered(STRICT, 1, 2)

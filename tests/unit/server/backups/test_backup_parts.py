@@ -54,7 +54,7 @@ def test_a_backup_part_has_all_earlier_writes_and_shares_unchanged_files(node: N
 
 
 @pytest.mark.extended
-def test_a_file_of_the_same_name_and_size_with_another_content_is_copied(node: Node, tmp_path: Path) -> None:
+def test_a_backup_copies_a_file_with_the_same_name_and_size_but_different_content(node: Node, tmp_path: Path) -> None:
     """As after a lost disk, the new store reuses file names."""
     node.write(b"a")
     node.back_up(IDS[0])
@@ -116,7 +116,7 @@ def test_only_one_of_two_clusters_can_claim_a_new_backup_folder(
         one.engine.close()
 
 
-def test_a_backup_leaves_room_on_the_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_leaves_free_space_on_its_target_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_module, "BACKUP_FREE_FRACTION_MIN", 1.1)
     with pytest.raises(BackupFailed, match="free space"):
         node.back_up(IDS[0])
@@ -164,7 +164,7 @@ def test_old_backups_are_removed_with_the_parts_of_nodes_that_have_left(node: No
     assert len(keys_in(IDS[3], node)) == 0, "shared files stay"
 
 
-def test_the_requested_backup_is_found(node: Node) -> None:
+def test_a_backup_is_found_by_the_requested_name(node: Node) -> None:
     with pytest.raises(CallerError, match="no backup in"):
         chosen_backup(node.folder, None)
     node.back_up(IDS[0])

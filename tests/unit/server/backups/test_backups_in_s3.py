@@ -85,7 +85,7 @@ def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes,
     assert S3Archive(store).ids() == [SECOND] and not faults(store, SECOND, tmp_path)
 
 
-def test_an_interrupted_part_does_not_count_and_its_files_are_removed(store, nodes, tmp_path, monkeypatch):
+def test_an_interrupted_backup_part_does_not_count_and_its_files_are_removed(store, nodes, tmp_path, monkeypatch):
     nodes[0].back_up(SECOND)
     upload = store.upload
 
@@ -125,7 +125,7 @@ def test_an_s3_prefix_can_be_used_by_only_one_cluster(nodes):
         nodes[0].back_up(SECOND)
 
 
-def test_an_upload_ends_with_the_error_of_its_source(store):
+def test_an_upload_fails_with_the_error_of_its_source_file(store):
     def pieces():
         yield bytes(9 * 2**20)
         raise BackupFailed("the node was stopped")

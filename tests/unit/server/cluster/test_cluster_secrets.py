@@ -38,12 +38,12 @@ def test_a_logged_ring_contains_no_secrets() -> None:
     assert OLD.secret not in text and NEW.membership_key not in text and "ClusterSecret" in text
 
 
-def test_a_ring_has_two_secrets_at_most() -> None:
+def test_a_ring_holds_at_most_two_secrets() -> None:
     with pytest.raises(PeerError, match="cannot read"):
         of_value(ring_with(OLD, NEW, OLD))
 
 
-def test_copies_of_a_cluster_get_different_secrets_derived_from_the_old_ones() -> None:
+def test_detached_clones_of_a_cluster_derive_different_secrets_from_the_old_ones() -> None:
     copies = [of_value(of_another_cluster(ring_with(OLD), "e" * 32, {})).secrets for _ in range(2)]
     elsewhere = of_value(of_another_cluster(ring_with(OLD), "f" * 32, {})).secrets
     assert copies[0] == copies[1] != elsewhere

@@ -81,7 +81,7 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
         ({"name": "h2"}, "has the same name as h2:7601: 'h2'"),
     ],
 )
-def test_mismatched_settings_are_named_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
+def test_founders_with_mismatched_settings_name_them_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
     first = Founders(candidacy(1))
     for asked_s in (0, 2):
         assert answer(first, 2, asked_s, asked_s + 1) == ""

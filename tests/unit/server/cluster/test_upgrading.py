@@ -135,7 +135,7 @@ def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
 
 
 @pytest.mark.parametrize("key", RENAMED)
-def test_a_key_with_a_new_name_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
+def test_a_key_whose_name_changes_in_an_upgrade_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
     path = format_1.directory(tmp_path / "n1", [ledger(ring(5)), stored(key_of(b"default", key), ONE)])
     upgrade(path)
     found, present = contents(path), of_value(ledger_in(path).ring).ring
@@ -205,7 +205,7 @@ def test_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wron
 
 @pytest.mark.extended
 @pytest.mark.parametrize("rotated", [False, True])
-def test_the_secret_stays_after_a_rotation_and_in_a_start_without_one(tmp_path, rotated):
+def test_the_secret_is_kept_after_a_rotation_and_in_a_start_without_a_configured_secret(tmp_path, rotated):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     upgrade(path, secret="ef" * 16)
     if rotated:
@@ -225,7 +225,7 @@ def test_the_shared_file_of_an_upgraded_cluster_follows_a_rotation(tmp_path):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("down_days", "misses"), [(0, False), (0.4, False), (2, True)])
-def test_a_node_that_was_down_during_tombstone_collection_detects_that(tmp_path, down_days, misses):
+def test_a_node_that_was_down_during_tombstone_collection_detects_that_after_an_upgrade(tmp_path, down_days, misses):
     def stamps(name, **times_ms):
         signs = [(Space.META, key.encode(), sealed(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
         path = format_1.directory(tmp_path / name, [ledger(ring()), *signs])
@@ -241,7 +241,7 @@ def test_a_node_that_was_down_during_tombstone_collection_detects_that(tmp_path,
 
 @pytest.mark.extended
 @pytest.mark.parametrize("detached", [False, True])
-def test_an_upgraded_cluster_remembers_its_origin(tmp_path, detached):
+def test_an_upgraded_cluster_remembers_the_release_that_created_it(tmp_path, detached):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     if detached:
         detach(path, "copy", {})
@@ -312,7 +312,7 @@ def directory_at(path, level, metadata=None):
 
 
 @pytest.mark.parametrize("level", [1, 2, 3, 8, 9])
-def test_earlier_releases_are_barred_until_the_migration_is_complete(tmp_path, level):
+def test_earlier_releases_cannot_open_a_directory_until_its_migration_is_complete(tmp_path, level):
     path = directory_at(tmp_path, level)
     before = read_cluster_file(path / "cluster.json")
     assert (before.feature_level, before.new, before.conflicts) == (MIGRATING_LEVEL, True, "lww")
@@ -340,7 +340,7 @@ def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, 
     assert DataDirectory.open_read_only(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
 
 
-def test_a_plan_that_would_be_misread_is_refused_unless_a_member_is_migrated_already(tmp_path, running):
+def test_a_plan_that_the_new_version_would_misread_is_refused_unless_a_member_has_migrated(tmp_path, running):
     members = [replace(MEMBERS[0], number=n, region=region) for n, region in enumerate("aaabccc", 1)]
     members[1:] = [replace(one, id=f"{one.number:032x}", name=f"n{one.number}") for one in members[1:]]
     before, after = (create_ring(format_1.CLUSTER_ID, found, 16) for found in (members, members[3:]))

@@ -51,7 +51,7 @@ def settle_error(path: Path, **settings: object) -> str:
     return str(caught.value)
 
 
-def test_a_fresh_directory_becomes_and_stays_a_cluster_of_one(tmp_path: Path) -> None:
+def test_an_empty_directory_becomes_a_one_node_cluster_and_stays_one(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n1")
     first = begin(NodeConfiguration(new_cluster=True), directory)
     again = begin(NodeConfiguration(), directory)
@@ -63,7 +63,7 @@ def test_a_fresh_directory_becomes_and_stays_a_cluster_of_one(tmp_path: Path) ->
     assert (tmp_path / "n1" / "cluster.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_changed_password_stays_without_the_configuration(tmp_path: Path) -> None:
+def test_a_changed_password_persists_without_being_in_the_configuration(tmp_path: Path) -> None:
     """Nodes that joined by the cluster file of this one would accept the old one as well."""
     born(tmp_path, new_cluster=True, password="first")
     born(tmp_path, password="second")
@@ -85,7 +85,7 @@ def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) ->
     born(data)
 
 
-def test_a_directory_that_a_start_has_created_is_not_treated_as_a_volume(tmp_path: Path) -> None:
+def test_a_directory_that_a_start_has_created_is_not_treated_as_a_mounted_volume(tmp_path: Path) -> None:
     data = tmp_path / "n1"
     DataDirectory.open(data).close()  # This start failed, perhaps because its port was in use.
     born(data)
@@ -105,7 +105,7 @@ def test_a_new_cluster_is_created_only_once(tmp_path: Path) -> None:
             load_configuration(None, {"new_cluster": True, **other})
 
 
-def test_a_cluster_file_gives_membership_by_name(tmp_path: Path) -> None:
+def test_a_cluster_file_makes_a_node_a_member_by_its_name(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     directory = DataDirectory.open(tmp_path / "n2")
     standing = begin(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
@@ -160,7 +160,7 @@ def test_the_error_for_an_unknown_node_name_lists_the_known_names(tmp_path: Path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("file_name", ["identity.json", "cluster.json"])
-def test_every_flipped_byte_and_every_truncation_is_refused_and_named(
+def test_every_flipped_byte_or_truncation_of_an_identity_file_is_refused_and_named(
     tmp_path: Path, file_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A damaged file is never trusted, and never mistaken for a new node."""
@@ -210,7 +210,7 @@ def prepare_error(path: Path, **settings: object) -> str:
     return str(caught.value)
 
 
-def test_a_candidates_missing_settings_are_named(tmp_path: Path) -> None:
+def test_the_missing_settings_of_a_joining_node_are_named(tmp_path: Path) -> None:
     secret = "a long and random secret"
     assert "Set QUORATE_SECRET in the environment" in prepare_error(tmp_path, name="n4")
     assert "use --new-cluster instead" in prepare_error(tmp_path, secret=secret, join=[], peers=["127.0.0.1:1"])
@@ -234,7 +234,7 @@ def test_a_member_starts_even_if_its_join_addresses_do_not_answer(
     assert ("n1 is the only member of its cluster and keeps running alone" in caplog.text) == (members == 1)
 
 
-def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_values(tmp_path: Path) -> None:
+def test_a_joining_node_keeps_its_id_across_restarts_and_uses_the_cluster_file_settings(tmp_path: Path) -> None:
     cluster = cluster_of(3)
     write_cluster_file(tmp_path / "cluster.json", cluster)
     client, http, peer = (f"127.0.0.1:{port}" for port in free_ports(3))
@@ -252,7 +252,7 @@ def test_a_candidate_keeps_its_id_across_restarts_and_uses_the_cluster_files_val
     directory.close()
 
 
-def test_a_waiting_node_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> None:
+def test_a_node_that_waits_to_join_does_not_become_a_cluster_of_its_own(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path)
     directory.save_candidate(Candidate("ca" * 16, "n4"))
     directory.close()
@@ -285,7 +285,7 @@ def test_all_founders_derive_the_same_ring_from_the_cluster_file(tmp_path: Path)
     assert (cluster.founding().voters, cluster.founding().position) == ((1, 2, 3), (0, 1))
 
 
-def test_a_damaged_decided_ring_is_refused(tmp_path: Path) -> None:
+def test_a_damaged_stored_ring_is_refused(tmp_path: Path) -> None:
     for text in ("zz", "90", cluster_of(2).founding().body.hex()):
         with pytest.raises(StartupError, match="the cluster file's ring cannot be used"):
             msgspec.structs.replace(cluster_of(2), decided=text).founding()
@@ -387,7 +387,7 @@ def test_a_full_disk_at_any_step_of_a_write_leaves_the_old_file_intact(
     assert [entry.name for entry in tmp_path.iterdir()] == ["document.json"]
 
 
-def test_a_first_start_that_the_disk_interrupted_can_be_repeated(
+def test_a_first_start_that_a_disk_error_interrupted_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The identity is written last: until it is there, the directory counts as new, and keeps the secret it had."""
@@ -407,7 +407,7 @@ def test_a_first_start_that_the_disk_interrupted_can_be_repeated(
     directory.close()
 
 
-def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_short_file_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, body: write(descriptor, bytes(body)[:3]))
     json_files.write_document(tmp_path / "d", {"text": "long enough for several writes"})

@@ -99,7 +99,7 @@ def test_an_invalid_new_certificate_leaves_the_old_one_in_use(
     assert tls.certificate.names == ("10.0.0.2",)
 
 
-def test_a_certificate_that_is_not_renewed_is_reported_each_day(
+def test_a_certificate_that_is_about_to_expire_is_reported_each_day(
     configuration: NodeConfiguration,
     authority: Authority,
     caplog: pytest.LogCaptureFixture,
@@ -134,7 +134,7 @@ def test_passwords_in_clear_text_cause_a_warning() -> None:
     assert "Remove tls_optional" in (clear_text_warning(exposed, True, True) or "")
 
 
-def test_a_replaced_peer_certificate_is_used_without_a_signal(
+def test_a_replaced_peer_certificate_is_picked_up_without_a_reload_signal(
     authority: Authority, configuration: NodeConfiguration, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(certificates, "CHECK_INTERVAL_MS", 1)
@@ -163,7 +163,7 @@ def test_a_replaced_peer_certificate_is_used_without_a_signal(
 
 
 @pytest.mark.parametrize("from_the_start", [True, False])
-def test_optional_tls_with_a_client_ca_warns(
+def test_optional_tls_together_with_a_client_ca_gives_a_warning(
     configuration: NodeConfiguration, tmp_path: Path, caplog: pytest.LogCaptureFixture, from_the_start: bool
 ) -> None:
     optional = replace(configuration, tls_client_ca=str(tmp_path / "ca.pem"), tls_optional=True)

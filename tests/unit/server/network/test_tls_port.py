@@ -43,7 +43,7 @@ class Echo(asyncio.Protocol):
             self.transport.write(data)
 
 
-class TiredListener(socket.socket):
+class ListenerWithoutDescriptors(socket.socket):
     """The first client finds no free file descriptor."""
 
     refused = False
@@ -55,7 +55,7 @@ class TiredListener(socket.socket):
         return super().accept()
 
 
-class Ground:
+class EchoPort:
     """A port that echoes, and how to connect to it."""
 
     def __init__(self, path: Path) -> None:
@@ -111,11 +111,11 @@ class Ground:
 
 
 @pytest.fixture
-def ground(tmp_path: Path) -> Ground:
-    return Ground(tmp_path)
+def ground(tmp_path: Path) -> EchoPort:
+    return EchoPort(tmp_path)
 
 
-def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: Ground) -> None:
+def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: EchoPort) -> None:
     async def work() -> None:
         assert await ground.echoes(tls=True)
         reader, writer = await ground.connect()
@@ -129,7 +129,7 @@ def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: Ground
     ground.run(work())
 
 
-def test_stalled_clients_are_dropped_to_admit_others(ground: Ground) -> None:
+def test_stalled_clients_are_dropped_to_admit_others(ground: EchoPort) -> None:
     async def work() -> None:
         silent = [await ground.connect() for _ in range(2)]
         half, writer = await ground.connect()
@@ -142,7 +142,7 @@ def test_stalled_clients_are_dropped_to_admit_others(ground: Ground) -> None:
     ground.run(work())
 
 
-def test_little_data_is_buffered_from_a_client_that_waits_to_be_accepted(ground: Ground) -> None:
+def test_little_data_is_buffered_from_a_client_that_waits_to_be_accepted(ground: EchoPort) -> None:
     async def work() -> None:
         _, writer = await ground.connect(tls=True)
         writer.write(b"p")
@@ -159,7 +159,7 @@ def test_little_data_is_buffered_from_a_client_that_waits_to_be_accepted(ground:
 
 
 @pytest.mark.parametrize("beginning", [b"", b"\x16\x03\x01"])
-def test_a_handshake_has_a_time_limit(ground: Ground, beginning: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_handshake_has_a_time_limit(ground: EchoPort, beginning: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_port, "CLIENT_HANDSHAKE_TIMEOUT_MS", 50)
 
     async def work() -> None:
@@ -172,18 +172,18 @@ def test_a_handshake_has_a_time_limit(ground: Ground, beginning: bytes, monkeypa
 
 
 def test_clients_wait_while_there_are_too_many_open_files(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    ground: EchoPort, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls_port, "_PAUSE_S", 0.05)
 
     async def work() -> None:
         assert await ground.echoes(tls=True)
 
-    ground.run(work(), TiredListener)
+    ground.run(work(), ListenerWithoutDescriptors)
     assert "not accepting clients for one second: Too many open files" in caplog.text
 
 
-def test_closing_the_port_ends_connections_that_are_not_served_yet(ground: Ground) -> None:
+def test_closing_the_port_ends_connections_that_were_not_accepted_yet(ground: EchoPort) -> None:
     async def work() -> None:
         reader, writer = await ground.connect(tls=True)
         silent, _ = await ground.connect()
@@ -198,7 +198,7 @@ def test_closing_the_port_ends_connections_that_are_not_served_yet(ground: Groun
 
 
 @pytest.mark.filterwarnings("ignore:ssl.TLSVersion:DeprecationWarning")
-def test_old_versions_of_tls_are_refused(ground: Ground) -> None:
+def test_old_versions_of_tls_are_refused(ground: EchoPort) -> None:
     ground.context.minimum_version = ssl.TLSVersion.TLSv1
     ground.context.maximum_version = ssl.TLSVersion.TLSv1_1
     ground.context.set_ciphers("ALL:@SECLEVEL=0")

@@ -126,7 +126,7 @@ def test_space_that_a_compaction_did_not_free_does_not_trigger_another() -> None
     assert not policy.is_due(usage)
 
 
-def test_small_keys_that_come_and_go_do_not_keep_rewriting_large_ones() -> None:
+def test_short_lived_small_keys_do_not_cause_repeated_rewrites_of_large_ones() -> None:
     policy, usage = CompactionPolicy(), Usage(table_bytes=500 * MIB, entries=1_000, removals=300)
     assert policy.is_due(usage)
     policy.on_compacted(usage, Usage(table_bytes=499 * MIB, entries=400))

@@ -64,7 +64,7 @@ def test_a_silent_supervisor_times_out_and_pending_requests_are_bounded() -> Non
 
 
 @pytest.mark.parametrize("action", ["pause", "kill"])
-def test_a_node_refuses_an_action_that_would_prevent_its_own_answer(action: Any) -> None:
+def test_a_node_refuses_a_control_action_that_would_prevent_its_own_answer(action: Any) -> None:
     node = Node()
     node.supervision.act("n1", action, node.replies.append)
     assert isinstance(node.replies[0], LocalRefusal)
@@ -176,7 +176,7 @@ class FakeControl:
         reply(LocalRefusal(kinds[node], "because") if node in kinds else ALL)
 
 
-def test_actions_work_over_http() -> None:
+def test_control_actions_work_over_http() -> None:
     async def story(http: Session) -> None:
         assert (await http.get("/v1/local")).json() == msgspec.to_builtins(ALL)
         assert (await http.post("/v1/local/n2/pause", {})).json() == msgspec.to_builtins(ALL)

@@ -30,7 +30,7 @@ def pipe() -> Iterator[tuple[int, int]]:
             continue
 
 
-def test_a_stalled_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[int, int]) -> None:
+def test_a_stalled_log_reader_loses_lines_and_does_not_block_the_node(pipe: tuple[int, int]) -> None:
     """If the writer blocked, this test would hang, because the pipe is never read."""
     reading, writing = pipe
     writer = LineWriter(writing)
@@ -61,7 +61,7 @@ def test_an_unread_socket_and_a_paused_terminal_do_not_block(kind: str) -> None:
     os.close(writing)
 
 
-def test_a_closed_reader_is_not_an_error(pipe: tuple[int, int]) -> None:
+def test_a_closed_log_reader_is_not_an_error(pipe: tuple[int, int]) -> None:
     reading, writing = pipe
     os.close(reading)
     writer = LineWriter(writing)

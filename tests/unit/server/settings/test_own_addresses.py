@@ -62,7 +62,7 @@ def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
         (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not include this node's --peer-advertise"),
     ],
 )  # fmt: skip
-def test_a_node_that_is_missing_or_listed_twice_gets_an_error(
+def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error(
     peers: tuple[str, ...], more: dict[str, Any], words: str
 ) -> None:
     settings = configuration(*peers, **more)

@@ -86,7 +86,9 @@ def test_long_writes_give_the_same_replies_with_and_without_pages(conflicts: Con
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("source_kind", ["siblings", "none"])
 @pytest.mark.parametrize("target_kind", ["siblings", "none"])
-def test_a_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(source_kind: Conflicts, target_kind: Conflicts):
+def test_a_large_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(
+    source_kind: Conflicts, target_kind: Conflicts
+):
     cluster = cluster_of(source_kind, 5)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"t", {"conflicts": target_kind}, reply))
     cluster.until_steady()
@@ -128,7 +130,7 @@ def test_repeated_copies_reach_a_returning_replica_and_keep_the_version_vector_s
     assert [held_fields(cluster, node) for node in cluster.nodes] == [16] * 3
 
 
-def test_a_copy_does_not_replace_a_target_that_was_created_meanwhile():
+def test_a_copy_command_does_not_replace_a_target_that_was_created_meanwhile():
     cluster = cluster_of("siblings")
     redis, other = client(cluster, 1), client(cluster, 2)
     redis.call("SADD", "b:s", *range(30))
@@ -168,7 +170,7 @@ def test_a_large_list_is_not_renamed_into_an_always_writable_bucket():
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_very_different_copies_are_merged_in_steps_while_both_change(pages_per_turn: Longest):
+def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_change(pages_per_turn: Longest):
     cluster = cluster_of("siblings", fanout=4, anti_entropy=True)
     clients = [client(cluster, node) for node in (1, 3)]
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"w": "1", "r": "1"}, reply))
@@ -221,7 +223,7 @@ def test_a_delete_with_an_old_context_and_its_retry_work_in_steps(conflicts: Con
     assert redis.call("HKEYS", "b:k") == [name.encode() for name in fields(range(1, 2_400, 2))[::2]]
 
 
-def test_the_context_of_a_replaced_retry_covers_no_member_of_any_writer():
+def test_the_context_of_a_replaced_retry_removes_no_member_of_any_writer():
     cluster = cluster_of("siblings")
     put = coordinated(cluster, 1, PutRequest(b"b", b"k", b"value"))
     assert isinstance(put, PutResult)

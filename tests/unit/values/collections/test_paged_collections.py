@@ -78,7 +78,7 @@ def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_n
 
 @pytest.mark.extended
 @both_kinds
-def test_a_change_sends_and_stores_a_few_pages(conflicts: Conflicts):
+def test_a_change_of_a_large_collection_sends_and_stores_only_a_few_pages(conflicts: Conflicts):
     cluster = cluster_of(conflicts, fanout=32)
     redis = client(cluster, 1)
     assert redis.call("HSET", "b:k", *fields(range(10_000))) == 10_000
@@ -94,7 +94,7 @@ def test_a_change_sends_and_stores_a_few_pages(conflicts: Conflicts):
 
 @pytest.mark.extended
 @both_kinds
-def test_changes_of_one_member_read_no_page_from_disk_and_leave_the_others_in_the_cache(conflicts: Conflicts):
+def test_changing_one_member_reads_no_page_from_disk_and_evicts_no_other_page(conflicts: Conflicts):
     cluster, read = cluster_of(conflicts, fanout=32), list[bytes]()
     redis = client(cluster, cluster.preference_list(b"k")[0][0])
     redis.call("HSET", "b:k", *fields(range(1_000)))
@@ -120,7 +120,7 @@ def test_a_record_is_refused_when_its_root_page_has_been_removed():
         assert store.missing_pages_error(key, body) is not None
 
 
-def test_random_members_are_chosen_through_a_node_without_the_pages():
+def test_random_members_can_be_read_through_a_node_that_lacks_the_pages():
     cluster = cluster_of("none", 5)
     outsider = cluster.preference_list(b"k")[1][0]
     client(cluster, 1).call("SADD", "b:k", *range(200))
@@ -146,7 +146,7 @@ def test_the_next_write_splits_a_large_unpaged_record_into_pages():
 @pytest.mark.sample(2)
 @both_kinds
 @pytest.mark.parametrize("loses_disk", [False, True])
-def test_a_replica_that_was_away_fetches_what_it_lacks(conflicts: Conflicts, loses_disk: bool):
+def test_a_returning_replica_fetches_the_pages_that_it_lacks(conflicts: Conflicts, loses_disk: bool):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *fields(range(300)))
@@ -283,7 +283,7 @@ def test_a_paged_collection_survives_conversion_in_both_directions():
 
 
 @both_kinds
-def test_another_region_gets_the_pages(conflicts: Conflicts):
+def test_another_region_receives_the_pages_of_a_collection(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 6, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
     near.call("HSET", "b:k", *fields(range(30)))
@@ -305,7 +305,9 @@ def test_a_put_with_an_old_context_keeps_the_members_that_it_has_not_seen():
 
 @both_kinds
 @pytest.mark.sources
-def test_a_full_collection_refuses_only_growth(conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch):
+def test_a_collection_at_its_size_limit_refuses_only_writes_that_grow_it(
+    conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr("quorate.values.crdt.writes.MEMBERS_PAGED_MAX", 50)
     redis = client(cluster_of(conflicts), 1)
     assert [redis.call("SADD", "b:k", *members) for members in (range(49), ["last"])] == [49, 1]

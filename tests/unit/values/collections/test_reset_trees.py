@@ -67,7 +67,7 @@ def test_a_reset_and_later_writes_do_not_read_the_individual_counters(line: str,
 
 
 @pytest.mark.sources
-def test_the_merge_of_a_reset_reads_only_what_has_changed_since(pages_per_turn: Longest):
+def test_merging_a_reset_reads_only_the_pages_that_have_changed_since(pages_per_turn: Longest):
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, "DEL")
@@ -83,7 +83,7 @@ def test_the_merge_of_a_reset_reads_only_what_has_changed_since(pages_per_turn: 
 
 
 @pytest.mark.extended
-def test_a_concurrent_persist_keeps_the_whole_scores():
+def test_a_concurrent_persist_keeps_the_full_scores():
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, "PEXPIRE 500")
@@ -196,7 +196,7 @@ def test_reset_markers_that_return_from_one_replica_do_not_affect_new_counters()
 
 
 @pytest.mark.extended
-def test_checkpoints_stay_with_their_collection():
+def test_ttl_checkpoints_stay_with_their_collection():
     cluster, first, _ = collecting_leaderboard()
     do(cluster, first, "EXPIRE 9999999")
     cluster.wait(GRACE_HOURS + 1)

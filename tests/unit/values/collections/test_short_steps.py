@@ -169,7 +169,7 @@ def test_a_long_write_after_many_short_ones_in_a_transaction_takes_short_steps(
     assert max(counts) < SHORT
 
 
-def test_a_long_write_of_an_expired_register_takes_short_steps(watch: Longest):
+def test_a_long_write_of_an_expired_conflicts_none_key_takes_short_steps(watch: Longest):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SET", "b:k", "text", "PX", 10)

@@ -31,7 +31,7 @@ def test_an_older_value_is_collected_together_with_the_expired_value_that_replac
     assert after_collection(record, 101) is None
 
 
-def test_the_expiry_of_an_older_value_leaves_the_newer() -> None:
+def test_the_expiry_of_an_older_value_keeps_the_newer_one() -> None:
     newer = written(2, 20, as_blind(BY_BUCKET))
     record = Record({1: 1, 2: 1}, [written(1, 10, as_blind(VALUE), 100), newer])
     assert live_siblings(record, 100) == [newer]

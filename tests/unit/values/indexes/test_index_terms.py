@@ -30,13 +30,15 @@ def place(index: Index, value: object, key: bytes) -> bytes:
 
 @examples(30)
 @given(NUMBERS, NUMBERS, st.binary(max_size=2), st.binary(max_size=2))
-def test_numbers_sort_by_value_and_then_by_key(one: Decimal, other: Decimal, key: bytes, other_key: bytes) -> None:
+def test_numeric_index_terms_sort_by_value_and_then_by_key(
+    one: Decimal, other: Decimal, key: bytes, other_key: bytes
+) -> None:
     assert (place(NUMBER, one, key) < place(NUMBER, other, other_key)) == ((one, key) < (other, other_key))
 
 
 @examples(30)
 @given(*[st.lists(st.sampled_from([0, 1, 2, 255]), max_size=3).map(bytes)] * 4)
-def test_texts_sort_by_bytes_and_then_by_key(one: bytes, other: bytes, key: bytes, other_key: bytes) -> None:
+def test_text_index_terms_sort_by_bytes_and_then_by_key(one: bytes, other: bytes, key: bytes, other_key: bytes) -> None:
     assert (place(TEXT, one, key) < place(TEXT, other, other_key)) == ((one, key) < (other, other_key))
 
 

@@ -62,7 +62,7 @@ def test_a_put_keeps_context_entries_that_its_coordinator_has_not_seen() -> None
     assert record == Record({A: BLOCK + 1, B: 1}, [Sibling(A, BLOCK + 1, 21, b"21")])
 
 
-def test_a_put_changes_none_of_its_arguments() -> None:
+def test_a_put_does_not_modify_its_arguments() -> None:
     first = put(None, EMPTY_CONTEXT, A, 10)
     context = context_of(first)
     put(first, context, A, 11)
@@ -76,7 +76,7 @@ def test_a_put_that_is_not_later_than_its_context_raises_an_assertion() -> None:
         put(None, Context({A: 1}, 10), B, 10)
 
 
-def test_a_context_with_a_false_time_does_not_put_effect_before_cause() -> None:
+def test_a_context_with_a_false_timestamp_does_not_order_an_effect_before_its_cause() -> None:
     first = put(None, EMPTY_CONTEXT, A, 100)
     second = put(first, Context({A: 1}, 3), B, 4)
     assert [sibling.time for sibling in second.siblings] == [101]
@@ -112,13 +112,13 @@ def test_a_tombstone_is_stored_but_not_returned() -> None:
     assert context_of(deleted) == Context({A: BLOCK + 1}, 11)
 
 
-def test_an_expired_value_is_not_shown_from_its_expiry_on() -> None:
+def test_an_expired_value_is_hidden_from_its_expiry_time_on() -> None:
     record = update(None, EMPTY_CONTEXT, A, 10, b"v", "", VALUE, 1_000, 0)
     assert live_siblings(record, 999) == record.siblings
     assert live_siblings(record, 1_000) == []
 
 
-def test_a_write_that_was_retried_elsewhere_is_shown_once() -> None:
+def test_a_write_that_was_retried_at_another_node_is_shown_once() -> None:
     once = put(None, EMPTY_CONTEXT, B, 10, operation=77)
     again = put(put(once, EMPTY_CONTEXT, A, 11, operation=77), EMPTY_CONTEXT, A, 12)
     assert [sibling.dot for sibling in again.siblings] == [(A, 1), (A, BLOCK + 1), (B, 1)]
@@ -149,7 +149,7 @@ def test_last_write_wins_picks_the_latest_time_and_then_the_highest_dot() -> Non
     assert winner([tied, early, late]) is tied
 
 
-def test_last_write_wins_keeps_the_clock_and_the_winner() -> None:
+def test_last_write_wins_keeps_the_version_vector_and_the_winning_sibling() -> None:
     record = put(put(None, EMPTY_CONTEXT, A, 12), EMPTY_CONTEXT, B, 11)
     resolved = resolve_last_write_wins(record)
     assert resolved == Record({A: 1, B: 1}, [Sibling(A, 1, 12, b"12")])
@@ -179,7 +179,7 @@ def test_a_delete_records_all_writes_that_it_replaces_and_a_put_only_retried_one
     assert [sibling.time for sibling in elsewhere.siblings] == [9, 14], "here nobody has said who has ended"
 
 
-def test_a_write_remembers_the_latest_operations_that_it_replaced() -> None:
+def test_a_write_remembers_the_ids_of_the_latest_operations_that_it_replaced() -> None:
     record = None
     for operation in range(1, ENDED_MAX + 3):
         record = update(record, context_of(record), A, operation, b"", "", VALUE, 0, operation, True)

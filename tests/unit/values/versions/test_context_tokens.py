@@ -121,7 +121,7 @@ def test_a_token_that_is_not_base64url_is_refused(token: str | bytes) -> None:
 
 @examples(40)
 @given(st.text(max_size=60) | st.binary(max_size=60) | st.text(alphabet=sorted(URL_SAFE), min_size=1, max_size=60))
-def test_garbage_is_refused_and_never_crashes(token: str | bytes) -> None:
+def test_a_garbage_token_is_refused_and_never_crashes(token: str | bytes) -> None:
     if token:
         with pytest.raises(CallerError, match="pass the unchanged context"):
             decode_context(token)
@@ -129,7 +129,7 @@ def test_garbage_is_refused_and_never_crashes(token: str | bytes) -> None:
 
 @examples(40)
 @given(st.binary(max_size=60))
-def test_garbage_with_a_correct_checksum_is_refused_or_valid(packed: bytes) -> None:
+def test_a_garbage_token_with_a_correct_checksum_is_refused_or_valid(packed: bytes) -> None:
     try:
         context = decode_context(forged(b"\x01" + packed))
     except CallerError:
@@ -138,7 +138,7 @@ def test_garbage_with_a_correct_checksum_is_refused_or_valid(packed: bytes) -> N
     assert 0 <= context.time <= TIME_MAX
 
 
-def test_the_size_is_checked_before_anything_else() -> None:
+def test_the_size_of_a_token_is_checked_before_anything_else() -> None:
     with pytest.raises(CallerError, match=f"the limit is {CONTEXT_TOKEN_BYTES_MAX}"):
         decode_context("!" * (CONTEXT_TOKEN_BYTES_MAX + 1))
 

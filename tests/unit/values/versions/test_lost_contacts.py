@@ -3,7 +3,7 @@
 from quorate.values.versions.lost_contacts import LOSSES_MAX, LostContacts
 
 
-def test_a_lost_contact_is_forgotten_only_after_enough_time_in_contact():
+def test_a_lost_contact_is_forgotten_only_after_enough_time_connected():
     losses = LostContacts(100)
     losses.on_lost(1, (7_000, 7_000), (), 0)
     assert losses.losses_affecting([1], 5_000) == [(7_000, 7_000, True)]

@@ -183,7 +183,7 @@ def test_an_item_shares_its_replicas_with_its_completion_records_and_a_one_shard
 
 @pytest.mark.extended
 @pytest.mark.parametrize("obstacle", ["member down", "operator"])
-def test_a_table_stays_spread_if_it_cannot_or_must_not_be_pinned(obstacle: str) -> None:
+def test_a_table_stays_spread_over_all_nodes_if_it_cannot_be_pinned(obstacle: str) -> None:
     cluster = TableCluster(5)
     if obstacle == "member down":
         cluster.kill(5)

@@ -125,7 +125,7 @@ def test_a_read_of_an_impossible_key_finds_nothing() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_record_with_the_highest_counters_can_still_be_replaced(conflicts: str) -> None:
+def test_a_record_with_the_highest_version_counters_can_still_be_replaced(conflicts: str) -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     cluster.ring = cluster.nodes[1].view.ring
@@ -159,7 +159,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("port", PORTS)
-def test_a_sample_of_the_fuzzers_messages_does_no_harm(port: str) -> None:
+def test_a_sample_of_fuzzed_peer_messages_does_no_harm(port: str) -> None:
     report = fuzz(port, 1_500, seed=1)
     assert report.messages > 1_000
     assert [(fault.kind, fault.examples[:1]) for fault in report.faults] == []
@@ -187,7 +187,7 @@ def test_an_invalid_stored_key_stops_no_background_work(key: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", [KeysRequest(b"b", b"k" * 4_097), KeysRequest(b"b", cursor="A" * 5_600)])
-def test_no_client_makes_a_node_send_what_its_peers_refuse(request_: KeysRequest) -> None:
+def test_no_client_request_makes_a_node_send_a_message_that_its_peers_refuse(request_: KeysRequest) -> None:
     """Otherwise any client could make the nodes disconnect from each other."""
     cluster = SmallCluster(size=4)
     cluster.call(lambda reply: cluster.nodes[1].keys(request_, reply))

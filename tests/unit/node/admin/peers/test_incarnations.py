@@ -36,13 +36,13 @@ def knows(**changes: object) -> OwnHistory:
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
-def test_a_store_is_current_if_its_peer_knows_no_incarnation_that_it_has_forgotten(met: list[int]) -> None:
+def test_a_store_is_current_if_its_peer_knows_no_later_incarnation_of_it(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
     assert verdict(Greeting(0, {}, met)) is Verdict.CONSISTENT
 
 
 @pytest.mark.parametrize("met", [[250], [200, 250, 300], [150, 300]])
-def test_a_store_that_has_forgotten_an_incarnation_was_restored(met: list[int]) -> None:
+def test_a_store_that_has_forgotten_an_incarnation_is_detected_as_restored(met: list[int]) -> None:
     assert verdict(Greeting(0, {}, met)) is Verdict.SET_BACK
 
 
@@ -70,7 +70,7 @@ def test_a_new_store_is_not_treated_as_restored() -> None:
     assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.CONSISTENT
 
 
-def test_a_process_that_has_sent_less_than_its_peer_received_was_restored_with_its_memory() -> None:
+def test_a_process_that_has_sent_less_than_its_peer_received_is_detected_as_restored() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
     assert verdict(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
     assert verdict(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"

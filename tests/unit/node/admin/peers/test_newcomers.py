@@ -59,7 +59,7 @@ def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
     assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"4111-1111"]
 
 
-def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
+def test_a_ring_from_an_unknown_peer_is_not_trusted_while_members_can_confirm_it() -> None:
     cluster = ClusterWithIntruder()
     cluster.connect_intruder()
     forged = cluster.forged()
@@ -70,7 +70,7 @@ def test_a_newcomers_ring_is_not_trusted_while_members_can_confirm_it() -> None:
     assert NOBODY not in cluster.nodes[1].view.names
 
 
-def test_a_newcomers_ring_is_trusted_by_a_node_that_reaches_no_member() -> None:
+def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member() -> None:
     """All members that the node knows may have left while it was away."""
     cluster = ClusterWithIntruder()
     cluster.connect_intruder()

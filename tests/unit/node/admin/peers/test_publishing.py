@@ -22,7 +22,7 @@ def _receive(found: list[tuple[bytes, bytes, bool]], channel: bytes, message: by
     found.append((channel, message, sharded))
 
 
-def test_a_message_reaches_all_other_nodes_once_and_in_order() -> None:
+def test_a_published_message_reaches_all_other_nodes_once_and_in_order() -> None:
     cluster = SmallCluster()
     received = listening(cluster)
     cluster.nodes[1].publish(b"news", b"one", False)

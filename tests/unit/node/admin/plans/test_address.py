@@ -58,7 +58,7 @@ def test_a_new_address_is_recorded_as_soon_as_there_is_a_majority() -> None:
 
 
 @pytest.mark.extended
-def test_a_member_moves_during_a_plan() -> None:
+def test_a_member_can_change_its_address_during_a_plan() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))

@@ -38,7 +38,7 @@ def write_and_read_all(cluster: MembershipCluster, through: list[int]) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-def test_writes_and_reads_of_every_partition_continue_without_the_newcomer(stage: Stage) -> None:
+def test_all_partitions_stay_available_while_a_joining_node_is_down(stage: Stage) -> None:
     cluster, _ = joining(3, stage)
     write_and_read_all(cluster, [1, 2, 3])
 
@@ -47,7 +47,7 @@ def test_writes_and_reads_of_every_partition_continue_without_the_newcomer(stage
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("dead", [1, 2, 3])
 @pytest.mark.parametrize("size", [3, 5])
-def test_writes_and_reads_continue_without_the_newcomer_and_one_member(size: int, dead: int) -> None:
+def test_all_partitions_stay_available_while_a_joining_node_and_one_member_are_down(size: int, dead: int) -> None:
     """The joining node has no data yet. With three members and R=W=2, one member may fail, as it may without a plan."""
     cluster, newcomer = joining(size, Stage.READ_OLD)
     cluster.kill(dead)

@@ -65,7 +65,7 @@ def test_a_member_is_replaced(stopped: bool) -> None:
     assert cluster.ring_now().owners == [4 if owner == 2 else owner for owner in before]
 
 
-def test_a_change_that_gets_no_votes_at_first_is_not_planned_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_that_gets_no_votes_at_first_is_retried_without_replanning(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planning can stall a busy node until its peers disconnect. If each attempt planned again, none would succeed."""
     cluster = cluster_with_data(4)
     change = MembershipChange("weight", "n2", weight=3)
@@ -165,7 +165,7 @@ def test_a_plan_can_be_aborted_while_reads_use_the_old_replicas() -> None:
 
 
 @pytest.mark.extended
-def test_a_newcomer_whose_plan_was_aborted_exits() -> None:
+def test_a_joining_node_exits_when_its_plan_is_aborted() -> None:
     cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))

@@ -63,7 +63,7 @@ def test_members_that_were_forced_out_return_as_non_members() -> None:
     assert [member.number for member in cluster.nodes[1].ring().members] == [1]
 
 
-def test_new_members_join_the_survivor() -> None:
+def test_new_members_can_join_the_survivor_of_a_force() -> None:
     cluster = cluster_with_one_survivor()
     force(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
@@ -104,7 +104,7 @@ def test_an_invalid_force_is_refused() -> None:
     assert cluster.nodes[1].ring() == cluster.ring
 
 
-def test_a_plan_that_lost_its_majority_is_settled_by_force() -> None:
+def test_force_settles_a_plan_that_has_lost_its_majority() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))

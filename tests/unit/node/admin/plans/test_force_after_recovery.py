@@ -92,7 +92,7 @@ def test_several_forces_in_a_row_succeed() -> None:
     assert cluster.ring_now().version > 3 * FORCED_VERSIONS
 
 
-def test_members_can_learn_of_two_forces_together() -> None:
+def test_members_can_learn_of_two_forced_rings_at_once() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (4, 5):

@@ -34,7 +34,7 @@ def replaced(cluster: MembershipCluster) -> None:
     cluster.until_steady()
 
 
-def test_hints_for_a_member_that_left_go_to_its_successors() -> None:
+def test_hints_for_a_member_that_left_go_to_the_replicas_that_replace_it() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.kill(AWAY)
@@ -100,7 +100,7 @@ def test_a_leaving_member_that_is_killed_continues_after_a_restart() -> None:
 
 
 @pytest.mark.extended
-def test_no_leaving_member_takes_the_only_copy_of_a_write_with_it() -> None:
+def test_a_leaving_member_never_removes_the_only_copy_of_a_write() -> None:
     """The leaver acknowledged the write with W=1 as a fallback, and one of the key's replicas stays down."""
     cluster = MembershipCluster(5)
     keys = [

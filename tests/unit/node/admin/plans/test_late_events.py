@@ -41,7 +41,7 @@ def cluster_after_a_decision(size: int) -> MembershipCluster:
     return cluster
 
 
-def test_a_change_whose_first_sync_is_late_is_still_answered() -> None:
+def test_a_metadata_change_is_answered_even_if_its_first_disk_sync_is_late() -> None:
     cluster = MembershipCluster(3)
     cluster.muted |= {2, 3}
     engine = cluster.engines[1]
@@ -93,7 +93,7 @@ def test_a_bucket_change_waits_only_briefly_for_any_member() -> None:
     assert sum(isinstance(message, StandingAsk) and target == 3 for _, target, message in cluster.sent) == ASKED_MAX
 
 
-def test_the_last_stage_waits_a_minute_for_a_leaver_that_is_away() -> None:
+def test_the_last_plan_stage_waits_a_minute_for_a_leaving_member_that_is_away() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, LEAVE)
     cluster.until_stage(Stage.READ_NEW)
@@ -114,7 +114,7 @@ def test_the_last_stage_continues_when_the_leaving_member_is_back() -> None:
     cluster.until_steady(LEAVER_WAIT_MS / 4)
 
 
-def test_the_last_stage_does_not_wait_for_a_leaver_that_has_stopped_for_good() -> None:
+def test_the_last_plan_stage_does_not_wait_for_a_leaving_member_that_was_declared_stopped() -> None:
     cluster = MembershipCluster(4)
     cluster.kill(4)
     cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
@@ -136,7 +136,7 @@ def test_a_node_requests_the_ring_again_immediately_when_it_needs_a_newer_one() 
     assert asked(0)
 
 
-def test_a_member_that_a_forced_ring_has_overtaken_recovers_again() -> None:
+def test_a_voter_recovers_again_after_a_forced_ring_has_superseded_its_recovery() -> None:
     cluster = cluster_after_a_decision(5)
     cluster.world.run(4 * ASK_INTERVAL_MS)
     assert memory(cluster, 2) == Memory.RECOVERED

@@ -77,7 +77,7 @@ def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None
 
 
 @pytest.mark.extended
-def test_a_newcomer_whose_disk_was_lost_is_filled_once_more() -> None:
+def test_a_joining_node_whose_disk_was_lost_bootstraps_again() -> None:
     """The newcomer's reports from before the loss of its disk must be ignored."""
     cluster = killed_in(Stage.READ_OLD, 5)
     cluster.wipe(4)
@@ -130,7 +130,7 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
 
 
 @pytest.mark.extended
-def test_a_newcomer_counts_as_filled_only_once_its_data_is_durable() -> None:
+def test_a_joining_node_counts_as_bootstrapped_only_once_its_data_is_durable() -> None:
     cluster = entered()
     cluster.run_until(lambda: cluster.nodes[4].ring().version == 3, "it goes by the plan")
     engine = cluster.engines[4]
@@ -185,7 +185,7 @@ def filled_for(cluster: MembershipCluster, version: int) -> bool:
 
 
 @pytest.mark.extended
-def test_data_filled_for_an_aborted_plan_counts_for_no_other() -> None:
+def test_data_copied_for_an_aborted_plan_does_not_count_for_a_later_one() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     change = MembershipChange("weight", "n2", weight=4)

@@ -38,7 +38,7 @@ def test_the_second_of_two_concurrent_plans_is_refused() -> None:
     assert [member.number for member in cluster.ring_now().members] == [n for n in (1, 2, 3, 4) if n != gone]
 
 
-def test_a_plan_that_was_committed_twice_happens_once() -> None:
+def test_a_plan_that_is_committed_twice_runs_once() -> None:
     cluster = MembershipCluster(4)
     change = MembershipChange("leave", "n4")
     plan = cluster.plan(1, change)["id"]
@@ -99,7 +99,7 @@ def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
-def test_a_change_survives_the_proposers_death_after_each_message(messages: int) -> None:
+def test_a_metadata_change_survives_the_death_of_its_proposer_after_any_message(messages: int) -> None:
     """The plan either finishes or never begins, and all members agree on which, including the restarted proposer."""
     cluster = MembershipCluster(4)
     cluster.stock()
@@ -126,7 +126,7 @@ def test_a_change_survives_the_proposers_death_after_each_message(messages: int)
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("messages", STEPS)
-def test_a_plan_survives_the_death_of_a_stages_proposer_after_each_message(messages: int) -> None:
+def test_a_plan_survives_the_death_of_its_proposer_after_any_message(messages: int) -> None:
     """Whichever stage's proposer dies, the others finish the plan."""
     cluster = MembershipCluster(5)
     cluster.stock()

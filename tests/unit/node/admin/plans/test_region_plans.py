@@ -122,7 +122,7 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
 
 
 @pytest.mark.slow
-def test_every_region_must_get_a_write_even_while_clients_are_handed_over() -> None:
+def test_a_write_reaches_every_region_even_while_clients_move_to_another_region() -> None:
     cluster = with_second_region()
     cluster.wait_to_join(7, region="ap")
     cluster.begin(1, MembershipChange("join", "n7"))
@@ -178,7 +178,7 @@ def test_naming_an_unnamed_region_moves_no_data() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("changes", [{"conflicts": "none"}, {"regions": "eu"}])
-def test_a_region_joins_where_buckets_are_kept_by_some_regions_only(changes: dict[str, str]) -> None:
+def test_a_region_can_join_a_cluster_whose_buckets_are_stored_in_only_some_regions(changes: dict[str, str]) -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     cluster.stock()
     set_bucket(cluster, b"carts", **changes)
@@ -208,7 +208,7 @@ def test_a_region_can_leave_before_other_regions_that_buckets_name(regions: str,
 
 
 @pytest.mark.slow
-def test_a_majority_of_two_regions_reads_what_a_majority_of_three_decided() -> None:
+def test_a_quorum_of_two_regions_reads_what_a_quorum_of_three_regions_decided() -> None:
     together = BucketProperties(conflicts="none", strict=True, regions="eu,us,ap")
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], defaults=together)
     for value in (b"old", b"new"):  # The new ones are with us, and one node of each other region.
@@ -275,7 +275,7 @@ def test_a_newcomer_that_is_cut_off_from_the_data_does_not_block_the_others() ->
 
 
 @pytest.mark.extended
-def test_members_that_have_left_do_not_wait_for_one_dead_node() -> None:
+def test_leaving_members_do_not_wait_for_one_dead_node() -> None:
     cluster = MembershipCluster(8, regions=["eu", "us"])
     cluster.stock()
     cluster.kill(6)

@@ -60,7 +60,7 @@ def test_the_leaving_member_is_informed_by_the_node_that_decided_it() -> None:
 
 
 @pytest.mark.extended
-def test_sweeps_remove_nothing_during_a_plan() -> None:
+def test_sweeps_remove_no_data_during_a_plan() -> None:
     """Rule D of `plans.advance`: an old replica may be read until the plan has ended."""
     cluster = MembershipCluster(3)
     cluster.stock()
@@ -84,7 +84,7 @@ def test_sweeps_remove_nothing_during_a_plan() -> None:
 
 
 @pytest.mark.extended
-def test_leftover_copies_of_one_plan_stay_during_the_next() -> None:
+def test_leftover_copies_from_one_plan_are_kept_during_the_next_plan() -> None:
     """A node that confirms holding the records might be about to give them up in the new plan."""
     cluster = MembershipCluster(3)
     cluster.stock()

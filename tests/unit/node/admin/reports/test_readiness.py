@@ -12,7 +12,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.node.admin.reports.readiness import LONG_WAIT_MS, MEMBER_WAIT_MS
 from tests.planted_bugs import caught
 from tests.unit import small_cluster
-from tests.unit.bootstrap_cluster import KEYS, come_back_empty, filled, stocked, until_filled
+from tests.unit.bootstrap_cluster import KEYS, cluster_with_data, filled, restart_with_empty_disk, until_filled
 from tests.unit.node.consistent.groups.group_cluster import GroupCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -51,7 +51,7 @@ def test_the_last_two_nodes_stay_ready_when_they_report_their_store_state_again(
     assert ready(cluster) == [1, 2]
 
 
-def test_the_others_can_be_restarted_while_a_node_is_down() -> None:
+def test_the_other_nodes_can_be_restarted_while_one_node_is_down() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     cluster.kill(2)
@@ -90,7 +90,7 @@ def test_a_node_that_is_cut_off_is_not_ready() -> None:
     assert ready(cluster) == [1, 2, 3]
 
 
-def test_half_of_a_cluster_serves_the_partitions_that_it_can() -> None:
+def test_half_of_a_cluster_is_ready_for_the_partitions_that_it_can_serve() -> None:
     cluster = SmallCluster(size=6)
     for one in (1, 2, 3):
         for other in (4, 5, 6):
@@ -106,9 +106,9 @@ def test_suspected_peers_do_not_make_a_node_unready() -> None:
     assert ready(cluster) == [1, 2, 3]
 
 
-def test_a_node_with_an_empty_disk_is_ready_when_it_is_filled() -> None:
-    cluster = stocked()
-    come_back_empty(cluster, 2)
+def test_a_node_with_an_empty_disk_is_ready_when_it_has_bootstrapped() -> None:
+    cluster = cluster_with_data()
+    restart_with_empty_disk(cluster, 2)
     assert not filled(cluster, 2)
     cluster.world.run(10)
     assert "partitions are being filled" in cluster.nodes[2].lacking()
@@ -150,7 +150,7 @@ def test_a_node_that_may_have_a_restored_disk_is_not_ready_until_peers_confirm_i
     assert cluster.nodes[1].lacking() == cluster.nodes[1].rings.why_not_serving
 
 
-def test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready() -> None:
+def test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready() -> None:
     cluster = SmallCluster(anti_entropy=True, defaults=BucketProperties(conflicts="none", strict=True))
     settle(cluster)
     cluster.kill(3)
@@ -207,11 +207,11 @@ def test_a_node_that_is_ready_before_it_can_vote_is_caught():
 @pytest.mark.extended
 def test_a_node_that_is_ready_before_it_catches_up_is_caught():
     with caught("a-node-is-ready-before-it-catches-up"):
-        test_a_restarted_node_compares_its_consistent_keys_before_it_is_ready()
+        test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready()
 
 
 @pytest.mark.extended
-def test_after_all_disks_were_restored_a_node_may_stop_once_all_are_ready():
+def test_a_node_may_stop_after_a_full_restore_once_all_nodes_are_ready():
     cluster = GroupCluster()
     for number in 1, 2, 3:
         cluster.kill(number)

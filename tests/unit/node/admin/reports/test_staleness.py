@@ -64,7 +64,7 @@ def test_an_idle_cluster_reports_too_few_measurements_for_an_estimate() -> None:
 
 
 @pytest.mark.slow
-def test_every_r_and_w_is_reported_with_the_current_ones_marked() -> None:
+def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() -> None:
     cluster = measured_cluster()
     found = ask(cluster, b"carts")
     assert (found["ready"], found["bucket"], found["seen_by"]) == (True, "carts", "n1")
@@ -160,7 +160,7 @@ def test_a_single_replica_is_reported_as_never_stale_without_measurements() -> N
 
 
 @pytest.mark.extended
-def test_old_measurements_do_not_count() -> None:
+def test_old_measurements_do_not_count_in_the_staleness_estimate() -> None:
     cluster = measured_cluster()
     cluster.world.run(2 * STALENESS_GENERATION_MS + 1)
     assert ask(cluster)["reason"] == "not enough measurements yet (0 of 1000)"

@@ -73,7 +73,7 @@ def test_a_put_resets_a_counter_that_its_coordinator_has_never_seen() -> None:
         ("ZADD b:k 1 a; EXPIRE b:k 2", "ZINCRBY b:k 1 a", "ZINCRBY b:k 5 a", "ZSCORE b:k a", b"5"),
     ],
 )
-def test_a_write_after_the_expiry_merges_with_the_other_sides_earlier_writes(
+def test_a_write_after_an_expiry_merges_with_earlier_writes_from_across_a_partition(
     before: str, extension: str, after_expiry: str, read: str, expected: Any
 ) -> None:
     cluster = RedisCluster()
@@ -117,7 +117,7 @@ def test_watch_sees_that_a_key_has_expired() -> None:
         ("SET b:k 1", "DEL b:k", "DEL b:k", 0, "EXISTS b:k", 0),
     ],
 )
-def test_a_coordinator_that_has_missed_writes_replies_as_if_it_had_not(
+def test_a_coordinator_that_has_missed_writes_gives_the_same_reply_as_an_up_to_date_one(
     before: str, missed: str, line: str, reply: Any, read: str, expected: Any
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -211,7 +211,7 @@ def test_the_expiry_of_a_value_does_not_revive_an_older_one_that_its_write_misse
     ("older", "newer"),
     [("KV.PUT b:k old CTX {context}", "SET b:k new EX 20"), ("SET b:k old", "KV.PUT b:k new TTL 20 CTX {context}")],
 )
-def test_a_sibling_keeps_its_own_lifetime_if_either_write_had_a_context(older: str, newer: str) -> None:
+def test_a_sibling_keeps_its_own_ttl_if_either_write_had_a_context(older: str, newer: str) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, "SET b:k first")
     context = cluster.context()
@@ -234,7 +234,7 @@ def test_a_delete_with_a_context_resets_the_counters_of_a_collection(conflicts: 
 @pytest.mark.parametrize(
     ("missed", "deleted", "left"), [("KV.DEL b:k", 0, b"new"), ("SET b:k gone PX 1; wait 10; PING", 1, None)]
 )
-def test_a_delete_that_replies_0_has_not_removed_a_put_between_its_rounds(
+def test_a_delete_that_replies_0_has_not_removed_a_concurrent_put(
     conflicts: str, missed: str, deleted: int, left: bytes | None
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}", "strict=true")
@@ -303,7 +303,7 @@ def test_a_hyperloglog_write_does_not_revive_elements_whose_delete_its_coordinat
         ("EXPIRE b:k 600", "EXPIRE b:k 700; EXPIRE b:k 7200", 7200),
     ],
 )
-def test_a_longer_lifetime_wins_over_many_shorter_ones(once: str, often: str, seconds: int) -> None:
+def test_a_longer_ttl_wins_over_many_shorter_concurrent_ones(once: str, often: str, seconds: int) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, "SET b:k v EX 300")
     cluster.on_both_sides(once, often)
@@ -314,7 +314,7 @@ def test_a_longer_lifetime_wins_over_many_shorter_ones(once: str, often: str, se
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("line", "reply"), [("PEXPIRE b:k 100", 0), ("PERSIST b:k", 0), ("GETEX b:k PX 100", None)])
-def test_a_node_without_a_replica_finds_no_key_while_a_replica_is_down(line: str, reply: object) -> None:
+def test_a_non_replica_does_not_find_an_absent_key_while_a_replica_is_down(line: str, reply: object) -> None:
     cluster = RedisCluster()
     cluster.kill(cluster.second)
     assert cluster.call(cluster.fallback, line) == reply

@@ -31,7 +31,7 @@ def state(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
-def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(properties: str) -> None:
+def test_an_edit_and_a_ttl_change_both_survive_a_partition(properties: str) -> None:
     cluster = tagged_cluster(properties)
     cases = list(product(CREATIONS, CHANGES, EDITS))[:: 1 if "lww" in properties else 3]
     write_on_both_sides(cluster, cases)
@@ -42,7 +42,7 @@ def test_an_edit_and_a_change_of_the_lifetime_both_survive_a_partition(propertie
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_ttls_merge_after_longer_histories_on_both_sides(conflicts: str) -> None:
+def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition(conflicts: str) -> None:
     expected = {
         ("SET @ a", "APPEND @ b; EXPIRE @ 100", "APPEND @ c"): (b"ac", 100),
         ("HSET @ f 1", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),

@@ -144,7 +144,7 @@ def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_a_value_that_keeps_changing_is_popped_as_it_was_prepared() -> None:
+def test_a_pop_returns_a_constantly_changing_value_as_it_was_at_the_prepare() -> None:
     cluster = tagged_cluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
@@ -202,7 +202,7 @@ def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, 
 
 
 @pytest.mark.slow
-def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
+def test_a_pop_without_a_majority_stops_waiting_and_returns_its_data_in_the_error() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")
@@ -211,7 +211,9 @@ def test_without_a_majority_the_wait_ends_and_the_error_has_the_data() -> None:
 
 
 @pytest.mark.sources
-def test_replicas_that_have_dropped_completion_records_do_not_let_data_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_completion_records(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
@@ -274,7 +276,7 @@ def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(c
     assert cluster.call(cluster.first, on_key("wait 3000; EXISTS @")) == 0
 
 
-def test_a_pop_is_not_settled_by_replicas_that_lack_its_data() -> None:
+def test_the_outcome_of_a_pop_is_not_decided_by_replicas_that_lack_its_data() -> None:
     cluster, late = tagged_cluster("w=1"), []
     cut_between_coordinators(cluster)
     end = drop(cluster, lambda *sent: isinstance(sent[2], (Write, HintedWrite, WriteBatch)) and not late.append(sent))
@@ -321,7 +323,7 @@ def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_re
 
 
 @pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
-def test_a_getdel_does_not_share_its_write_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
+def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
     """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
@@ -376,7 +378,7 @@ def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
     assert reply_of(cluster, client) == b"5"
 
 
-def test_a_node_that_stops_waits_for_a_getdel_in_doubt() -> None:
+def test_a_stopping_node_waits_for_a_getdel_whose_outcome_is_unknown() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "GETDEL @")

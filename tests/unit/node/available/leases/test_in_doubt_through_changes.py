@@ -107,7 +107,7 @@ def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
 
 
 @pytest.mark.extended
-def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_node_has_missed() -> None:
+def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_client_node_missed() -> None:
     cluster = tagged_cluster()
     client, before = cut_off_with_prepare(cluster), replicas(cluster)
     join(cluster, 5, 6, 7)
@@ -128,7 +128,7 @@ def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_origin_
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_told", [True, False])
-def test_a_restored_replica_does_not_deny_a_completion_record(is_told: bool) -> None:
+def test_a_restored_replica_does_not_deny_that_a_completion_record_exists(is_told: bool) -> None:
     """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
     cluster = tagged_cluster()
     client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)

@@ -121,7 +121,9 @@ def test_a_move_blocks_writes_at_another_coordinator(cluster: RedisCluster) -> N
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("skew_ms", [0, 400])
-def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster: RedisCluster, skew_ms: int) -> None:
+def test_a_write_whose_lease_was_taken_over_has_an_unknown_outcome_and_replaces_nothing(
+    cluster: RedisCluster, skew_ms: int
+) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     cluster.ports[cluster.first].skew_ms += skew_ms
     cut_between_coordinators(cluster)
@@ -136,7 +138,7 @@ def test_an_overtaken_write_has_an_unknown_outcome_and_replaces_nothing(cluster:
     assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
 
 
-def test_a_slow_write_that_nothing_overtakes_is_acknowledged(cluster: RedisCluster) -> None:
+def test_a_slow_write_is_acknowledged_if_no_other_takes_over_its_lease(cluster: RedisCluster) -> None:
     let_go = hold_back(cluster, cluster.first, Write)
     slow = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(2 * HOLD_MS)
@@ -162,7 +164,7 @@ def test_acquiring_a_lease_makes_a_separate_read_unnecessary(cluster: RedisClust
     assert not any(isinstance(message, Read) for _, _, message in cluster.sent)
 
 
-def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: RedisCluster) -> None:
+def test_a_minority_partition_refuses_only_the_edits_that_would_be_lost(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a; SADD b:{k}set m")
     cluster.part(cluster.first, cluster.fallback)
     lines = [
@@ -185,7 +187,7 @@ def test_a_minority_refuses_only_the_edits_that_would_be_lost(cluster: RedisClus
 @pytest.mark.parametrize(
     ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
 )
-def test_a_move_carries_each_acknowledged_ttl(cluster: RedisCluster, change: str, changed: Any, ttl_s: int) -> None:
+def test_a_rename_keeps_each_acknowledged_ttl(cluster: RedisCluster, change: str, changed: Any, ttl_s: int) -> None:
     seen = set()
     for node in (cluster.first, cluster.second, cluster.fallback):
         for delay_ms in range(0, 26, 2):
@@ -199,9 +201,7 @@ def test_a_move_carries_each_acknowledged_ttl(cluster: RedisCluster, change: str
 
 
 @pytest.mark.parametrize("creation", ["HSET b:{k} f v", "INCR b:{k}"])
-def test_a_move_waits_for_the_ttl_that_another_coordinator_gives_to_elements(
-    cluster: RedisCluster, creation: str
-) -> None:
+def test_a_rename_waits_for_a_ttl_change_at_another_coordinator(cluster: RedisCluster, creation: str) -> None:
     cluster.call(cluster.first, f"{creation}; EXPIRE b:{{k}} 500; wait 10")
     cut_between_coordinators(cluster)
     let_go = hold_back(cluster, cluster.second, Write)
@@ -222,7 +222,7 @@ def test_a_single_node_grants_leases_right_after_a_restart() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("event", ["stops", "returns"])
-def test_a_move_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
+def test_a_rename_succeeds_while_its_coordinator_changes(cluster: RedisCluster, event: str) -> None:
     first = cluster.first
 
     def stop() -> None:
@@ -250,7 +250,7 @@ def stored_in_one_of_two_regions() -> RedisCluster:
 
 
 @pytest.mark.extended
-def test_a_move_carries_a_ttl_from_a_region_that_does_not_store_the_key() -> None:
+def test_a_rename_keeps_a_ttl_that_was_set_in_a_region_that_does_not_store_the_key() -> None:
     cluster, seen = stored_in_one_of_two_regions(), set()
     for delay_ms in range(0, 26, 2):
         cluster.call(1, "SET b:{k} a EX 500")
@@ -280,7 +280,7 @@ def test_an_unanswered_forwarded_ttl_change_has_an_unknown_outcome() -> None:
     assert cluster.call(2, "EXPIRE b:{k} 100") == 1
 
 
-def test_changes_of_a_ttl_do_not_starve_a_move(cluster: RedisCluster) -> None:
+def test_continuous_ttl_changes_do_not_starve_a_rename(cluster: RedisCluster) -> None:
     cluster.call(cluster.first, "SET b:{k} a")
     changes = [(at_ms, 1 + at_ms % 4, "EXPIRE b:{k} 100") for at_ms in range(60)]
     *replies, moved = race(cluster, *changes, (5, cluster.second, "RENAME b:{k} b:{k}to"))

@@ -61,7 +61,7 @@ def test_a_refused_pop_gives_advice_and_blocks_no_other_write() -> None:
 
 
 @pytest.mark.parametrize("take", ["GETDEL @", "RENAME @ @other"])
-def test_a_move_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
+def test_a_rename_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> None:
     cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, Write)
@@ -95,7 +95,9 @@ def test_a_client_in_another_region_pops_its_own_write_and_sees_it_gone() -> Non
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("creation", "take", "value"), TAKES[:4:3])
-def test_a_region_that_was_cut_off_neither_pops_nor_repeats_a_value(creation: str, take: str, value: Any) -> None:
+def test_a_region_that_was_cut_off_cannot_pop_and_never_duplicates_a_value(
+    creation: str, take: str, value: Any
+) -> None:
     cluster = Regions()
     cluster.call(1, on_key(f"{creation}; SET @n 5; wait 500; PING"))
     cluster.part(*US)
@@ -108,7 +110,7 @@ def test_a_region_that_was_cut_off_neither_pops_nor_repeats_a_value(creation: st
 
 
 @pytest.mark.extended
-def test_the_first_region_pops_without_the_others() -> None:
+def test_the_region_that_orders_pops_can_pop_without_the_other_regions() -> None:
     cluster = Regions()
     cluster.part(*EU)
     for creation, take, value in [one for one in TAKES if "@to" not in one[1]]:  # Moves need every region.
@@ -155,7 +157,7 @@ def test_a_pop_from_another_region_requests_only_one_lease() -> None:
 
 
 @pytest.mark.slow
-def test_pops_stay_exclusive_while_another_region_becomes_the_first() -> None:
+def test_pops_stay_exclusive_while_another_region_takes_over_their_ordering() -> None:
     cluster = Regions()
     cluster.call(1, on_key("SADD @ " + " ".join(map(str, range(40))) + "; wait 500; PING"))
     sent = [(300 * step, 1 + step % 9, on_key("SPOP @")) for step in range(30)]
@@ -176,7 +178,7 @@ def writes_into_us(sender: int, target: int, message: PeerMessage) -> bool:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
 @pytest.mark.parametrize("origin_node", [EU[0], AP[0]])
-def test_the_next_first_region_learns_of_all_pops_before_it_takes_over(
+def test_a_region_learns_of_all_pops_before_it_takes_over_their_ordering(
     before: str, after: str, origin_node: int
 ) -> None:
     cluster = Regions(*before.split())
@@ -197,7 +199,7 @@ def test_the_next_first_region_learns_of_all_pops_before_it_takes_over(
 
 
 @pytest.mark.extended
-def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> None:
+def test_the_region_that_orders_pops_leaves_only_if_it_can_hand_over_or_has_stopped() -> None:
     cluster = Regions()
     for node in EU:
         cluster.kill(node)
@@ -211,7 +213,7 @@ def test_the_first_region_leaves_only_if_it_can_hand_over_or_has_stopped() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["RENAME @ @to", "GETDEL @"])
-def test_a_popped_put_does_not_return_beside_increments(conflicts: str, take: str) -> None:
+def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts: str, take: str) -> None:
     """The increment comes between the steps of the move, or in the same write as GETDEL."""
     cluster = tagged_cluster(f"conflicts={conflicts}", "strict=true")
     outcomes = set()
@@ -303,7 +305,7 @@ def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("size", [3, 600, 1_500])
-def test_a_collection_of_any_size_replaces_a_key_that_lists_a_popped_put(conflicts: str, size: int) -> None:
+def test_a_collection_of_any_size_can_replace_a_key_that_records_a_popped_value(conflicts: str, size: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     members = " ".join(f"m{number}" for number in range(size))
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))

@@ -31,7 +31,7 @@ def count(cluster: SmallCluster, kind: type) -> int:
     return sum(isinstance(message, kind) for _, _, message in cluster.sent)
 
 
-def test_the_forwarding_replica_replies_when_two_replicas_have_the_write():
+def test_a_forwarding_replica_replies_as_soon_as_two_replicas_have_the_write():
     cluster, (first, second, third) = cluster_with_hash()
     cluster.delay_ms[third] = 30
     assert client(cluster, second).call("HSET", "b:k", "old", 2, "new", 3) == 1
@@ -50,7 +50,7 @@ def test_no_result_is_sent_early_if_the_write_needs_more_than_two_replicas(how: 
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
 
 
-def test_a_node_that_is_not_a_replica_waits_for_the_result():
+def test_a_forwarding_non_replica_waits_for_the_coordinators_result():
     cluster, _ = cluster_with_hash(4)
     assert client(cluster, cluster.preference_list(b"k")[1][0]).call("HSET", "b:k", "new", 1) == 1
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)

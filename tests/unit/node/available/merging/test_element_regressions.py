@@ -55,7 +55,7 @@ def test_a_second_round_that_refuses_a_change_keeps_the_old_value() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -> None:
+def test_a_second_round_keeps_the_expiry_of_a_set_that_its_first_round_had_emptied() -> None:
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
     change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
@@ -67,7 +67,7 @@ def test_a_second_round_keeps_the_expiry_of_a_set_that_the_first_had_emptied() -
     assert_equal_copies(cluster)
 
 
-def test_a_refused_write_restores_what_it_had_cleared() -> None:
+def test_a_refused_write_restores_the_elements_that_it_had_cleared() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
@@ -93,7 +93,7 @@ def test_a_busy_counter_stays_small() -> None:
     assert len(stored(cluster).elements) <= 6
 
 
-def test_a_sum_that_peers_could_not_read_is_refused() -> None:
+def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
     """Two nodes' increments cancel out, so the total stays small while each node's part grows."""
     cluster = SmallCluster()
     large = 2**63 - 1

@@ -70,7 +70,7 @@ def test_scores_may_be_infinite() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_returned_score_equals_what_readers_get() -> None:
+def test_the_score_that_a_write_returns_equals_the_one_that_readers_get() -> None:
     """Floating-point sums depend on their order, and the increments of one node are added first."""
     cluster = SmallCluster()
     name = SORTED_SET + b"m"
@@ -102,7 +102,7 @@ def test_a_numeric_string_can_be_incremented() -> None:
     assert held(cluster) == b"%d" % (2**63 - 1)
 
 
-def test_a_key_has_one_type() -> None:
+def test_a_key_has_only_one_type_at_a_time() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"text")
     failure = change(cluster, 2, add(b"x"))
@@ -148,7 +148,7 @@ def test_a_buckets_ttl_counts_from_the_last_element_write() -> None:
     assert held(cluster) is None
 
 
-def test_a_collection_expires_whole_and_then_starts_again() -> None:
+def test_a_collection_expires_as_a_whole_and_can_then_be_recreated() -> None:
     cluster = SmallCluster()
     now_ms = cluster.ports[1].wall_ms()
     assert change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, now_ms + 1_000)) == [ADDED, ADDED]
@@ -188,7 +188,7 @@ def test_a_coordinator_that_missed_a_write_answers_from_the_other_replicas(behin
 
 
 @pytest.mark.extended
-def test_both_sides_of_a_partition_count_and_add() -> None:
+def test_increments_and_additions_on_both_sides_of_a_partition_all_count() -> None:
     cluster = SmallCluster(size=5)
     change(cluster, 1, add(b"both"), add(b"removed"))
     change(cluster, 1, increment(100), key=b"c")
@@ -246,7 +246,7 @@ def test_a_large_unpaged_set_is_decoded_once() -> None:
     ],
     ids=["remove", "remove the last", "add", "assign if absent"],
 )
-def test_only_one_of_two_writers_is_told_that_it_made_the_change(
+def test_only_one_of_two_concurrent_writers_is_told_that_it_made_the_change(
     before: list[Change], written: Change, told: int, slow_ms: int, gap_ms: int
 ) -> None:
     """Otherwise neither worker would run a job that both have removed from a set."""
@@ -283,7 +283,7 @@ def test_an_unpaged_collection_has_a_size_limit_and_can_shrink_while_above_it() 
 
 
 @pytest.mark.slow
-def test_many_small_writes_in_one_batch_reach_the_limit() -> None:
+def test_many_small_writes_in_one_batch_are_checked_against_the_collection_limit() -> None:
     """Members are counted only when the last known headroom runs out, not on each write."""
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     for begin in range(0, ELEMENTS_MAX, 20_000):
@@ -328,7 +328,9 @@ A, B = 1 << 48, 2 << 48
         ([(b"sa", 3 << 48, 1)], False),
     ],
 )
-def test_a_peers_record_must_have_its_elements_in_order(places: list[tuple[bytes, int, int]], valid: bool) -> None:
+def test_a_record_from_a_peer_is_refused_if_its_elements_are_out_of_order(
+    places: list[tuple[bytes, int, int]], valid: bool
+) -> None:
     record = Record({A: 2, B: 1}, [], tuple([Element(name, actor, counter, 1) for name, actor, counter in places]))
     if valid:
         assert record_of_peer(encode_record(record)) == record

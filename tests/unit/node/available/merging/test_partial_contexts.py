@@ -99,7 +99,7 @@ def test_a_refused_context_changes_nothing_and_a_fresh_context_works(
 
 
 @each_hash
-def test_a_coordinator_that_is_cut_off_accepts_the_context_of_its_own_read(commands: str) -> None:
+def test_a_cut_off_coordinator_accepts_the_context_of_its_own_read(commands: str) -> None:
     cluster = RedisCluster()
     read_context(cluster, commands)
     cluster.part(cluster.second, cluster.fallback)
@@ -118,7 +118,7 @@ def test_subtracting_the_value_that_was_read_keeps_later_increments(commands: st
     assert cluster.call(cluster.second, "HINCRBY b:k a -120") == 3
 
 
-def test_the_context_of_a_deleted_hash_carries_its_resets() -> None:
+def test_the_context_of_a_deleted_hash_includes_its_counter_resets() -> None:
     cluster = RedisCluster("w=1", "r=1")
     third = cluster.preference_list(b"k")[0][2]
     cluster.call(cluster.first, "HINCRBY b:k a 120")

@@ -59,7 +59,7 @@ def test_a_read_and_reset_excludes_other_commands_that_consume_increments(rival:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_busy_readers_in_all_regions_count_exactly_and_hold_up_no_increment(conflicts: str) -> None:
+def test_concurrent_resets_in_all_regions_count_exactly_and_delay_no_increment(conflicts: str) -> None:
     cluster = Regions(f"conflicts={conflicts}")
     lines = {node: on_key([*DRAINS, "GETDEL @"][node % 5]) for node in cluster.nodes}
     drainers = {node: send(cluster, node, line) for node, line in lines.items()}
@@ -94,7 +94,7 @@ def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: 
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_that_has_its_lease_but_cannot_read_a_majority_is_refused() -> None:
+def test_a_read_and_reset_is_refused_if_it_has_its_lease_but_cannot_read_a_majority() -> None:
     cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     hold_back(cluster, cluster.second, Write)
@@ -107,7 +107,7 @@ def test_a_read_and_reset_that_has_its_lease_but_cannot_read_a_majority_is_refus
 
 
 @pytest.mark.extended
-def test_a_region_that_is_cut_off_refuses_a_read_and_reset_and_accepts_a_set() -> None:
+def test_a_cut_off_region_refuses_a_read_and_reset_but_accepts_a_plain_set() -> None:
     cluster = Regions()
     cluster.call(1, on_key("INCRBY @ 50; wait 500; PING"))
     cluster.part(*US)
@@ -127,7 +127,7 @@ def test_a_minority_can_run_getset_on_a_value_without_increments(creation: str, 
 
 
 @pytest.mark.extended
-def test_without_increments_a_getset_stays_in_its_region() -> None:
+def test_a_getset_of_a_value_without_increments_needs_no_other_region() -> None:
     cluster = Regions()
 
     def assert_local(old: bytes | None) -> None:
@@ -149,7 +149,7 @@ def test_without_increments_a_getset_stays_in_its_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_leaves_the_first_region_a_completion_record_for_a_getdel_in_doubt() -> None:
+def test_a_read_and_reset_stores_a_completion_record_for_a_getdel_whose_outcome_is_unknown() -> None:
     cluster = Regions()
     cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit
@@ -170,7 +170,7 @@ def test_a_read_and_reset_leaves_the_first_region_a_completion_record_for_a_getd
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_that_the_first_region_has_not_stored_is_unknown() -> None:
+def test_a_read_and_reset_has_an_unknown_outcome_until_the_ordering_region_has_stored_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("INCRBY @ 5; wait 500; PING"))
     cluster.world.at(200, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

@@ -14,7 +14,7 @@ from tests.unit.element_changes import TIMEOUT_MS, add, change, field, held, inc
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_a_write_that_waits_for_another_is_answered_within_its_own_time() -> None:
+def test_a_queued_write_is_answered_within_its_own_time_limit() -> None:
     cluster = SmallCluster()
     change(cluster, 1, increment(0), key=b"c")  # The next increments need no read.
     cluster.muted |= {2, 3}

@@ -19,7 +19,7 @@ KEY = b"\x00\x01\x01bk"
 
 
 @pytest.mark.sources
-def test_the_fast_path_agrees_with_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fast_overwrite_path_agrees_with_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     fast, general = (SmallCluster().nodes[1].storage.new_versions for _ in range(2))
     overwrite, uses = NodeVersions._overwrite, []
     monkeypatch.setattr(NodeVersions, "_overwrite", lambda *given: uses.append(given[0]) or overwrite(*given))

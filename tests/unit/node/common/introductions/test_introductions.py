@@ -21,7 +21,7 @@ def usable(cluster: SmallCluster, number: int) -> dict[int, bool]:
 
 
 @pytest.mark.parametrize("lost", [Introduction, IntroductionReply])
-def test_a_peer_is_used_only_after_introductions_and_a_lost_one_is_repeated(lost: type[PeerMessage]) -> None:
+def test_a_peer_is_used_only_after_an_introduction_and_a_lost_introduction_is_repeated(lost: type[PeerMessage]) -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     transmit = cluster.transmit

@@ -125,7 +125,7 @@ def test_the_distance_of_a_peer_without_traffic_is_kept_and_probed() -> None:
 
 
 @pytest.mark.parametrize("far", [{}, {4: 80.0, 5: 81.0, 6: 300.0, 7: 301.0}])
-def test_a_near_peer_that_slows_to_100_ms_is_detected_after_the_usual_number_of_answers(far: dict[int, float]) -> None:
+def test_a_near_peer_that_slows_to_100_ms_is_detected_as_quickly_as_usual(far: dict[int, float]) -> None:
     detector = detector_at({2: 1.0, 3: 1.0} | far)
     answers = 0
     while not detector.slow:
@@ -136,7 +136,7 @@ def test_a_near_peer_that_slows_to_100_ms_is_detected_after_the_usual_number_of_
     assert answers <= 3
 
 
-def test_a_slow_peer_is_asked_before_peers_whose_distance_exceeds_its_delay() -> None:
+def test_a_slow_near_peer_is_asked_before_a_healthy_peer_that_is_even_further_away() -> None:
     detector = detector_at({2: 1.0, 3: 1.0, 4: 80.0, 5: 300.0})
     answer(detector, {2: 1.0, 3: 150.0}, 200)
     detector.tick(TICK_INTERVAL_MS)
@@ -268,7 +268,7 @@ def test_changes_of_a_key_go_through_one_replica_even_if_it_is_distant() -> None
 
 
 @pytest.mark.slow
-def test_a_neighbour_that_waits_for_other_regions_is_not_mistaken_for_slow() -> None:
+def test_a_near_peer_that_waits_for_other_regions_is_not_mistaken_for_slow() -> None:
     """With `w=each`, a put that is handed to a replica nearby comes back when the farthest region has it."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 11)}
     cluster = SmallCluster(10, defaults=BucketProperties(every_region=True), regions=("ap", "eu"), places=places)
@@ -294,7 +294,7 @@ def test_a_node_whose_requests_wait_for_other_regions_is_not_mistaken_for_overlo
     assert limits == {NodeOptions().in_flight_requests_max}
 
 
-def test_the_first_write_of_a_distant_group_ends_within_the_time_limit() -> None:
+def test_the_first_write_of_a_replica_group_with_distant_members_meets_its_time_limit() -> None:
     """It is forwarded to a voter that must take over, load the key and replicate, at 300 ms for each round trip."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")

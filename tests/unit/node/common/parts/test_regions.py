@@ -55,7 +55,7 @@ def test_each_region_keeps_n_copies() -> None:
             assert sorted(found.all_replicas) == list(range(1, 10))
 
 
-def test_a_write_goes_once_to_each_other_region_and_is_passed_on_there() -> None:
+def test_a_write_is_sent_once_to_each_other_region_and_replicated_there() -> None:
     nodes = cluster()
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
@@ -98,7 +98,7 @@ def test_with_w_each_a_write_waits_for_all_regions() -> None:
     assert nodes.values(EU[0], b"key") == [b"value"]
 
 
-def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -> None:
+def test_w_each_counts_both_old_and_new_replicas_in_other_regions_during_a_plan() -> None:
     """The write must reach the replicas that serve reads, and not just one of them and two new ones."""
     said: list[Status] = []
     far = SimpleNamespace(
@@ -120,7 +120,7 @@ def test_with_w_each_replicas_before_and_after_a_plan_count_in_other_regions() -
 
 
 @pytest.mark.extended
-def test_a_region_that_falls_silent_leaves_a_write_with_w_each_in_doubt() -> None:
+def test_a_silent_region_gives_a_write_with_w_each_an_unknown_outcome() -> None:
     nodes = cluster(defaults=BucketProperties(every_region=True))
     nodes.muted = set(US)
     result = nodes.put(EU[0], b"key", b"value")
@@ -181,7 +181,7 @@ def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled()
     assert nodes.values(US[1], b"key") == [b"value"]
 
 
-def test_hints_from_another_region_make_no_read_uncertain() -> None:
+def test_hints_from_another_region_do_not_make_reads_uncertain() -> None:
     nodes = cluster()
     cut_off(nodes, US)
     nodes.put(EU[0], b"key", b"value")
@@ -206,7 +206,7 @@ def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_maj
 
 
 @pytest.mark.extended
-def test_a_region_with_a_single_node_left_is_sent_everything_again() -> None:
+def test_a_region_with_a_single_node_left_receives_all_data_again() -> None:
     nodes = cluster()
     nodes.kill(US[0])
     nodes.kill(US[1])
@@ -265,7 +265,7 @@ def test_nodes_of_a_region_that_is_cut_off_for_days_can_restart() -> None:
 
 
 @pytest.mark.slow
-def test_hints_for_a_region_that_is_cut_off_leave_room_for_those_of_nodes_nearby() -> None:
+def test_hints_for_a_cut_off_region_leave_room_for_the_hints_of_nearby_nodes() -> None:
     nodes = SmallCluster(10, regions=NAMES[:2], options=NodeOptions(hints_bytes_max=20_000), anti_entropy=True)
     here, there = [number for number in nodes.nodes if number % 2], [2, 4, 6, 8, 10]
     cut_off(nodes, tuple(there))

@@ -22,7 +22,7 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 # --- detecting silence ---
 
 
-def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_that_slow() -> None:
+def test_a_peer_counts_as_silent_after_a_while_unless_it_is_always_that_slow() -> None:
     silence = Silence()
     assert silence.update({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
     assert silence.update({2: SILENT_MS}, {2: SILENT_MS / SILENCE_FACTOR + 1}, 4, 1_000.0) == []
@@ -33,7 +33,9 @@ def test_a_peer_counts_as_silent_after_a_while_unless_its_answers_are_always_tha
 
 
 @pytest.mark.parametrize(("others", "silent", "judged"), [(2, 1, 1), (2, 2, 0), (3, 2, 0), (4, 2, 2), (4, 3, 0)])
-def test_no_peer_counts_as_silent_if_more_than_half_are(others: int, silent: int, judged: int) -> None:
+def test_no_peer_counts_as_silent_if_more_than_half_of_them_stop_responding(
+    others: int, silent: int, judged: int
+) -> None:
     silence = Silence()
     quiet_ms = dict.fromkeys(range(2, 2 + silent), 50.0)
     assert len(silence.update(quiet_ms, {}, others, 1_000.0)) == judged
@@ -157,7 +159,7 @@ def test_reads_in_flight_to_a_silent_peer_wait_if_the_retry_budget_is_empty() ->
     assert cluster.counter("reads_around_silence") == 0
 
 
-def test_a_read_with_a_hedge_in_flight_asks_no_other_replica() -> None:
+def test_a_read_with_a_hedge_in_flight_asks_no_further_replica() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]
@@ -236,7 +238,7 @@ def test_a_peer_that_sends_anything_is_not_silent_however_late_its_answers_are()
     assert silent_at(cluster, 1) == [2]
 
 
-def test_a_forwarded_get_moves_to_another_replica_and_a_put_waits() -> None:
+def test_a_forwarded_get_moves_away_from_a_silent_replica_but_a_put_waits() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     outsider = fallbacks[0]

@@ -81,7 +81,7 @@ def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(w
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("what", ["get", "put"])
-def test_a_forward_to_a_former_coordinator_is_routed_again(what: str) -> None:
+def test_a_request_forwarded_to_a_former_coordinator_is_routed_again(what: str) -> None:
     """The sender has missed a whole plan, and forwards requests to former replicas."""
     cluster = cluster_with_lagging_node(change=MembershipChange("replace", "n5", by="n6"), finished=True)
     answers: list[Any] = []
@@ -176,7 +176,7 @@ def write_of(cluster: MembershipCluster, number: int, remaining_ms: int = 1_000)
     return Write(number, remaining_ms, 99, stored_key(cluster, b"k1"), b"x" * 100, 0)
 
 
-def test_parked_requests_are_bounded_in_number_bytes_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requests_that_wait_for_a_ring_are_bounded_in_number_bytes_and_time(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = MembershipCluster(3)
     counters = cluster.nodes[2].ports.counters
     monkeypatch.setattr(current_ring, "PARKED_MESSAGES_MAX", 5)
@@ -191,7 +191,7 @@ def test_parked_requests_are_bounded_in_number_bytes_and_time(monkeypatch: pytes
     assert (counters["requests_parked"], counters["requests_not_parked"]) == (7, 9), "the old ones are gone"
 
 
-def test_requests_parked_past_their_deadline_are_dropped() -> None:
+def test_requests_that_wait_for_a_ring_are_dropped_after_their_deadline() -> None:
     cluster = cluster_with_lagging_node()
     key = stored_key(cluster, KEYS[0])
     engine = cluster.engines[LAGGARD]

@@ -85,7 +85,7 @@ def test_a_wiped_member_serves_nothing_until_it_gets_the_ring() -> None:
     assert not told(cluster)
 
 
-def test_a_wiped_member_serves_by_the_newest_ring_once_all_have_answered() -> None:
+def test_a_wiped_member_serves_under_the_newest_ring_once_all_peers_have_answered() -> None:
     cluster = cluster_with_data()
     cluster.wipe(WIPED)
     for ttl in (7, 8):
@@ -130,7 +130,7 @@ def test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unr
     cluster.check_agreement()
 
 
-def test_a_minority_is_not_enough_however_long_the_wait() -> None:
+def test_a_wiped_member_does_not_recover_from_a_minority_however_long_it_waits() -> None:
     cluster = cluster_with_data(5)
     cluster.wipe(WIPED)
     for number in (3, 4, 5):
@@ -142,7 +142,7 @@ def test_a_minority_is_not_enough_however_long_the_wait() -> None:
     cluster.run_until(lambda: told(cluster), "one more makes a majority")
 
 
-def test_a_restart_does_not_end_the_recovery() -> None:
+def test_a_restart_does_not_skip_voter_recovery() -> None:
     cluster = cluster_with_data()
     restart_isolated(cluster)
     for _ in range(2):
@@ -198,7 +198,7 @@ def test_founding_a_cluster_takes_a_constant_number_of_requests_per_pair_of_node
     assert 1 <= max(questions.values()) <= 2
 
 
-def test_a_promise_outlasts_a_restart() -> None:
+def test_a_paxos_promise_survives_a_restart() -> None:
     cluster = cluster_with_data()
     base = cluster.nodes[2].rings.chain.ring.id
     cluster.nodes[2].on_message(3, Prepare(base, Ballot(9, 3)), 0.0)
@@ -214,7 +214,7 @@ def test_a_promise_outlasts_a_restart() -> None:
 @pytest.mark.sources
 def test_a_voter_that_forgets_its_promise_is_caught() -> None:
     with caught("a-voter-forgets-at-a-restart"):
-        test_a_promise_outlasts_a_restart()
+        test_a_paxos_promise_survives_a_restart()
 
 
 @pytest.mark.sources

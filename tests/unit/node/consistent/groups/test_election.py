@@ -48,7 +48,7 @@ def test_a_follower_sheds_load_if_the_leader_is_slow():
     assert cluster.nodes[2].report()["requests_in_flight_max"] < 120
 
 
-def test_a_node_that_keeps_stalling_loses_the_lead_once():
+def test_a_leader_that_keeps_stalling_is_replaced_only_once():
     cluster, takeovers = GroupCluster(), 0
     for _ in range(15):
         cluster.ports[1].pause(cluster.world.loop.now_us + 800_000)
@@ -71,7 +71,7 @@ def test_a_takeover_request_from_an_earlier_term_does_not_depose_the_leader():
     assert cluster.leaders() == [2]
 
 
-def test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended():
+def test_the_preferred_leader_takes_over_again_only_after_its_stalls_have_ended():
     cluster = GroupCluster()
     cluster.nodes[2].groups.groups[GROUP].take_over()
     for _ in range(8):
@@ -99,7 +99,7 @@ def test_a_silent_leader_is_replaced_within_a_second_by_a_voter_that_backs_off()
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
-def test_a_stopping_node_hands_over_its_lead_for_good():
+def test_a_stopping_node_hands_over_leadership_and_does_not_take_it_back():
     cluster = GroupCluster()
     cluster.kill(3)
     client = cluster.client(1)
@@ -111,7 +111,7 @@ def test_a_stopping_node_hands_over_its_lead_for_good():
     assert cluster.nodes[1].groups.hand_over() and cluster.leaders() == [2]
 
 
-def test_nodes_that_stop_together_hand_over_once():
+def test_nodes_that_stop_together_hand_over_leadership_once():
     cluster = GroupCluster()
     write_for(cluster, 100, (1,))
     assert [node.groups.hand_over() for node in cluster.nodes.values()] == [False, True, True]
@@ -126,10 +126,10 @@ def test_each_election_scenario_catches_its_planted_bug():
     with caught("load-is-taken-for-silence"):
         test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover()
     with caught("a-stalling-voter-takes-the-lead"):
-        test_the_first_voter_takes_the_lead_back_only_after_its_stalls_have_ended()
+        test_the_preferred_leader_takes_over_again_only_after_its_stalls_have_ended()
     with caught("a-deposed-leader-does-not-back-off"):
         test_voters_that_all_fail_as_leaders_back_off()
     with caught("followers-shed-no-load"):
         test_a_follower_sheds_load_if_the_leader_is_slow()
     with caught("a-stopping-node-keeps-the-lead"):
-        test_a_stopping_node_hands_over_its_lead_for_good()
+        test_a_stopping_node_hands_over_leadership_and_does_not_take_it_back()

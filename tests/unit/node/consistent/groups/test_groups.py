@@ -57,7 +57,7 @@ def test_an_idle_group_sends_nothing_and_keeps_no_entries():
     assert not any(node.storage.tails.busy for node in cluster.nodes.values())
 
 
-def test_a_follower_relays_to_the_leader_and_does_not_compete():
+def test_a_follower_relays_requests_to_the_leader_and_does_not_compete_with_it():
     cluster = GroupCluster()
     assert [cluster.client(node).call("INCR", "b:x") for node in (2, 3, 1, 3)] == [1, 2, 3, 4]
     assert cluster.leaders() == [1] and not cluster.count(Prepare) and not cluster.count(LoadAsk)
@@ -121,7 +121,7 @@ def test_a_paused_leader_is_replaced_within_the_time_limit():
     assert cluster.client(2).multi(TRANSFER) == [-3, 3]
 
 
-def test_the_first_voter_takes_the_lead_back():
+def test_the_preferred_leader_takes_over_again_when_it_returns():
     cluster = GroupCluster()
     cluster.kill(1)
     assert cluster.client(2).call("INCR", "b:x") == 1
@@ -166,7 +166,7 @@ def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_
     assert cluster.client(2).call("INCR", "b:x") == 1
 
 
-def test_full_disks_serve_the_last_writes_and_refuse_new_ones():
+def test_a_group_with_full_disks_serves_the_last_writes_and_refuses_new_ones():
     cluster = GroupCluster()
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
     fill_disks(cluster, 2, 3)
@@ -197,7 +197,7 @@ def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
     assert not any(client.has_reply() for client in waiting)
 
 
-def test_requests_that_wait_for_a_takeover_count_towards_the_limit():
+def test_requests_that_wait_for_a_takeover_count_towards_the_admission_limit():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
     cluster.kill(1)
@@ -624,7 +624,7 @@ def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
     assert len(subscriber.pushed()) == 1
 
 
-def test_a_late_prepare_does_not_hide_entries_from_the_next_term_of_its_sender():
+def test_a_late_prepare_does_not_hide_entries_from_its_senders_next_term():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 3
     assert cluster.client(1).call("SET", "b:x", 1) == b"OK"

@@ -50,7 +50,7 @@ def test_transactions_of_all_nodes_on_the_same_keys_are_never_retried():
 
 @pytest.mark.parametrize("after_ms", range(6))
 @pytest.mark.parametrize("fault", ["kill", "takeover"])
-def test_a_pop_takes_one_element_while_the_leader_changes(after_ms, fault):
+def test_a_pop_removes_exactly_one_element_while_the_leader_changes(after_ms, fault):
     cluster = busy_cluster()
     client = cluster.client(2)
     client.send(["LPOP", "b:jobs"])
@@ -109,7 +109,7 @@ def test_a_key_that_a_transaction_only_reads_aborts_no_watch(first):
     assert watcher.multi([("INCR", "c:y")]) == [2] and not cluster.counter("transactions_declined")
 
 
-def test_a_leader_that_lacks_a_script_gets_it():
+def test_a_leader_that_lacks_a_script_fetches_it():
     cluster = busy_cluster()
     client = cluster.client(2)
     digest = client.call("SCRIPT", "LOAD", MOVE)
@@ -147,7 +147,7 @@ def test_a_push_wakes_only_one_of_the_waiting_workers():
     assert workers[1].has_reply()
 
 
-def test_a_push_waits_for_no_worker_if_none_is_blocked_any_longer():
+def test_a_push_waits_for_no_worker_if_none_is_still_blocked():
     cluster = busy_cluster()
     assert cluster.client(3).call("BLPOP", "b:new", 0.01) is None
     cluster.world.run(10)

@@ -18,7 +18,7 @@ def cluster() -> TransactionCluster:
 
 
 @pytest.mark.slow
-def test_contending_transfers_all_succeed_and_no_reader_sees_half(cluster: TransactionCluster) -> None:
+def test_contending_transfers_all_succeed_and_no_reader_sees_a_partial_one(cluster: TransactionCluster) -> None:
     transfer = [["MULTI"], *TRANSFER, ["EXEC"]]
     read, read_in_multi = [["MGET", "b:x", "c:y"]], [["MULTI"], ["GET", "c:y"], ["GET", "b:x"], ["EXEC"]]
     replies = rounds(cluster, 20, *[transfer] * 6, read, read_in_multi)
@@ -37,7 +37,7 @@ def test_transactions_and_plain_writes_do_not_starve_each_other(cluster: Transac
 
 
 @pytest.mark.extended
-def test_moved_jobs_are_neither_lost_nor_repeated() -> None:
+def test_jobs_moved_between_lists_are_neither_lost_nor_duplicated() -> None:
     cluster = TransactionCluster()
     cluster.client(1).call("RPUSH", "b:todo", *range(45))
     replies = rounds(cluster, 15, *[[["RPOPLPUSH", "b:todo", "c:doing"]]] * 3)
@@ -80,7 +80,7 @@ def test_a_moved_value_is_always_in_exactly_one_place(cluster: TransactionCluste
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("exists", [False, True])
-def test_exactly_one_of_two_clients_that_watch_each_others_key_commits(
+def test_exactly_one_of_two_clients_that_watch_each_others_keys_commits(
     cluster: TransactionCluster, exists: bool
 ) -> None:
     clients = [cluster.client(1), cluster.client(2)]
@@ -120,7 +120,7 @@ def test_ttls_are_preserved_through_transaction_intents(cluster: TransactionClus
     assert client.multi([["TTL", key] for key in ("b:a", "b:s", "b:h")]) == [-1, 100, 50]
 
 
-def test_the_coordinators_clock_does_not_expire_a_key(cluster: TransactionCluster) -> None:
+def test_a_fast_coordinator_clock_does_not_expire_a_key_in_a_transaction(cluster: TransactionCluster) -> None:
     cluster.client(1).call("SET", "b:lock", "held", "PX", 1_000)
     ahead = cluster.preference_list(b"lock")[0][1]
     cluster.ports[ahead].skew_ms += 2_000

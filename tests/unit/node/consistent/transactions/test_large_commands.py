@@ -58,7 +58,7 @@ def test_a_large_command_is_atomic_if_its_coordinator_dies(
 
 
 @pytest.mark.extended
-def test_contending_writers_get_through_and_are_never_seen_in_part(cluster: TransactionCluster) -> None:
+def test_contending_large_writers_all_succeed_and_are_never_seen_in_part(cluster: TransactionCluster) -> None:
     *_, deleted, read = rounds(cluster, 8, [mset("p")], [mset("q")], [["DEL", *KEYS]], [["MGET", *KEYS]])
     assert set(deleted) <= {0, len(KEYS)}
     assert all(len(set(values)) == 1 for values in read)
@@ -94,7 +94,7 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
 
 
 @pytest.mark.slow
-def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: TransactionCluster) -> None:
+def test_mset_writes_nothing_if_it_loses_every_race_and_del_still_works(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
     cluster.use_intents(1)  # In one round, an MSET has no race to lose.
@@ -105,7 +105,7 @@ def test_if_every_race_is_lost_mset_writes_nothing_and_del_still_works(cluster: 
     assert client.call("EXISTS", *KEYS) == 0
 
 
-def test_a_step_that_a_busy_node_refuses_is_repeated(cluster: TransactionCluster) -> None:
+def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: TransactionCluster) -> None:
     put, keys, refusals = cluster.nodes[1].put, TOO_MANY[:-1], [Failure("overloaded", "busy")] * 2
 
     def send(request: PutRequest, reply: Any) -> None:
@@ -120,7 +120,7 @@ def test_a_step_that_a_busy_node_refuses_is_repeated(cluster: TransactionCluster
     assert set(cluster.client(2).call("MGET", *keys)) == {b"new"}
 
 
-def test_past_the_limit_mset_is_refused_and_the_others_keep_working(cluster: TransactionCluster) -> None:
+def test_an_mset_beyond_the_key_limit_is_refused_and_other_commands_keep_working(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
     assert isinstance(client.call(*mset("new", TOO_MANY)), ReplyError)

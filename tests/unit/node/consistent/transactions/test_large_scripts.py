@@ -73,7 +73,7 @@ def on_step(cluster, node, action, key, event):
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "level"), [(3, FEATURE_LEVEL_MAX), (5, FEATURE_LEVEL_MAX), (3, FEATURE_LEVEL_MIN)])
 @pytest.mark.parametrize("way", WAYS)
-def test_a_transaction_deletes_all_keys_of_a_tag(way, size, level):
+def test_a_script_deletes_all_keys_of_a_cache_tag_in_one_transaction(way, size, level):
     cluster = tagged(size, level=level)
     client = cluster.client(2)
     client.send(*WAYS[way])
@@ -113,7 +113,7 @@ def test_a_large_script_is_atomic_if_its_node_dies(dies, action, key):
     assert count(cluster, survivor) in ([0] if dies == "leader" else outcomes[action])
 
 
-def test_recovery_does_not_ask_the_primary_for_each_intent(monkeypatch):
+def test_transaction_recovery_does_not_query_the_primary_key_for_each_intent(monkeypatch):
     cluster, asked, send = tagged(), [], steps.send
     events = on_step(cluster, 2, APPLY, b"001", lambda: cluster.kill(2))
     monkeypatch.setattr(steps, "send", lambda node, put: asked.append(put.step.action) or send(node, put))
@@ -244,7 +244,7 @@ def test_a_write_waits_for_a_non_preemptible_lock_until_its_holder_dies(write):
     assert client.reply() in (1, 2, b"OK")
 
 
-def test_the_intents_of_a_failed_attempt_do_not_hold_up_the_next():
+def test_the_intents_of_a_failed_attempt_do_not_block_the_next_attempt():
     cluster = tagged()
     put, outage = cluster.nodes[2].put, []
 

@@ -24,7 +24,7 @@ def cluster() -> TransactionCluster:
 
 @pytest.mark.parametrize("coordinator", [1, 2, 3])
 @pytest.mark.parametrize(("step", "values"), STEPS)
-def test_the_keys_of_a_dead_coordinator_are_usable_at_once(
+def test_the_keys_of_a_dead_coordinator_are_usable_immediately(
     cluster: TransactionCluster, coordinator: int, step: int, values: list[Any]
 ) -> None:
     cluster.interrupt(coordinator, step)
@@ -104,7 +104,9 @@ def test_a_commit_without_an_answer_is_applied_once(cluster: TransactionCluster,
 
 
 @pytest.mark.parametrize(("step", "names"), [(COMMIT, [b"c:{t}old"]), (APPLY, [b"c:{t}new"])])
-def test_listings_show_what_the_primary_has_decided(cluster: TransactionCluster, step: int, names: list[bytes]) -> None:
+def test_listings_show_the_outcome_that_the_primary_key_has_decided(
+    cluster: TransactionCluster, step: int, names: list[bytes]
+) -> None:
     cluster.client(2).call("SET", "c:{t}old", 1)
     cluster.interrupt(1, step, [["SET", "b:x", 1], ["RENAME", "c:{t}old", "c:{t}new"]])
     assert cluster.client(2).call("KEYS", "c:{t}*") == names
@@ -156,18 +158,18 @@ def test_a_commit_record_survives_the_next_commit_of_its_primary(cluster: Transa
     assert cluster.client(2).call("GET", "c:y") == b"3"
 
 
-def test_a_write_comes_after_the_committed_intent_on_its_key(cluster: TransactionCluster) -> None:
+def test_a_write_is_ordered_after_the_committed_intent_on_its_key(cluster: TransactionCluster) -> None:
     cluster.interrupt(1, APPLY)
     assert cluster.client(2).call("INCR", "c:y") == 4
 
 
 @pytest.mark.sources
-def test_the_scenarios_catch_planted_bugs() -> None:
+def test_each_recovery_scenario_catches_its_planted_bug() -> None:
     with caught("a-commit-replaces-earlier-marks"):
         test_a_commit_record_survives_the_next_commit_of_its_primary(TransactionCluster())
     with caught("writes-ignore-intents"):
-        test_a_write_comes_after_the_committed_intent_on_its_key(TransactionCluster())
+        test_a_write_is_ordered_after_the_committed_intent_on_its_key(TransactionCluster())
     with caught("reads-ignore-intents"):
-        test_the_keys_of_a_dead_coordinator_are_usable_at_once(TransactionCluster(), 1, APPLY, BOTH)
+        test_the_keys_of_a_dead_coordinator_are_usable_immediately(TransactionCluster(), 1, APPLY, BOTH)
     with caught("an-abort-does-not-write-the-primary"):
         test_a_stalled_commit_that_was_aborted_is_not_applied(TransactionCluster(), [])

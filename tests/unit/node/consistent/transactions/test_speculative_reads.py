@@ -59,7 +59,7 @@ def test_repeated_transactions_on_the_same_keys_sync_twice_each_and_keep_one_com
 
 
 @pytest.mark.parametrize("command", ["LLEN", "LPOP"])
-def test_only_a_commit_that_pops_leaves_a_receipt(command: str) -> None:
+def test_only_a_commit_that_pops_stores_a_receipt(command: str) -> None:
     cluster = TransactionCluster()
     cluster.use_intents(1)
     client = cluster.client(1)

@@ -122,7 +122,7 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
 
 
 @pytest.mark.parametrize("remembered_bytes", [1 << 20, 0])
-def test_a_key_that_moves_backwards_between_two_listings_is_not_lost(
+def test_an_index_query_does_not_lose_a_key_whose_term_moves_backwards_between_pages(
     monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     """If the replicas have forgotten where the key was, the page ends before its second listing."""
@@ -157,7 +157,7 @@ def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pyte
     assert [(key, len(siblings)) for key, (_, siblings) in found] == [(b"large", 0), (b"small", 1)]
 
 
-def test_a_query_removes_the_entries_of_expired_keys_until_they_are_written_again() -> None:
+def test_an_index_query_removes_the_entries_of_expired_keys_until_they_are_written_again() -> None:
     cluster = MembershipCluster(3)
     create(cluster)
     for number, key in enumerate(KEYS):
@@ -199,7 +199,7 @@ def test_a_field_of_a_paged_hash_is_indexed() -> None:
         assert (query(cluster, "EQ", 1, node=node), query(cluster, "EQ", 3, node=node)) == ([], ["k"])
 
 
-def test_a_key_is_listed_under_each_sibling() -> None:
+def test_an_index_lists_a_key_under_the_term_of_each_sibling() -> None:
     cluster = MembershipCluster()
     create(cluster)
     for number in (1, 2):
@@ -220,7 +220,7 @@ def test_a_query_sees_an_interrupted_transaction_whole_or_not_at_all(step: int, 
     assert query(cluster, "EQ", 3 - shown, node=2) == []
 
 
-def test_a_backfill_refuses_queries_and_continues_after_a_kill() -> None:
+def test_an_index_refuses_queries_during_its_backfill_and_resumes_it_after_a_kill() -> None:
     cluster = MembershipCluster(1, partitions=256)
     fill(cluster)
     node = cluster.nodes[1]

@@ -42,7 +42,7 @@ def test_a_write_wakes_feed_readers_on_all_nodes(conflicts: Any, idle_ms: int) -
     assert cluster.world.now_ms - began_ms < 3 * POLL_MS
 
 
-def test_an_expiry_wakes_a_reader_and_later_writes_send_no_further_wake_up() -> None:
+def test_an_expiry_wakes_a_feed_reader_and_later_writes_send_no_further_wakeup() -> None:
     cluster = with_feed()
     call(cluster, "SET", "b:k", 1, "PX", 1_000)
     cluster.world.run(300)

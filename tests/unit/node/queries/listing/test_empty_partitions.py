@@ -24,7 +24,7 @@ def listed(cluster, prefix=b"", limit=100):
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_partitions_without_live_keys_are_scanned_only_after_a_write(conflicts):
+def test_a_listing_skips_partitions_without_live_keys_until_they_are_written(conflicts):
     cluster = SmallCluster(partitions=128)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     cluster.world.run(3_000)

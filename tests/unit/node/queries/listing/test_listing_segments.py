@@ -23,7 +23,7 @@ def answer(cluster: SmallCluster, call: Any, request: Any) -> Any:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("count", [1, 3, 40])
-def test_segments_hold_each_key_once_and_continue_after_any_key(count: int) -> None:
+def test_listing_segments_return_each_key_once_and_can_continue_after_any_key(count: int) -> None:
     cluster = SmallCluster()
     node, found = cluster.nodes[1], []
     for key in KEYS:

@@ -48,7 +48,7 @@ def test_a_converted_key_keeps_its_latest_live_sibling_with_its_type_and_ttl(con
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> None:
+def test_a_restored_record_from_before_a_conversion_keeps_its_live_sibling(conflicts: str) -> None:
     source, cluster = ConversionCluster(3), converted_cluster(3, conflicts)
     source.value_beside_tombstone(b"k")
     record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
@@ -57,7 +57,7 @@ def test_a_record_of_an_older_backup_keeps_its_live_sibling(conflicts: str) -> N
 
 
 @pytest.mark.extended
-def test_a_backup_keeps_a_hinted_write_beside_a_record_that_still_has_its_ballot() -> None:
+def test_a_backup_keeps_a_hinted_write_beside_a_record_that_is_not_converted_yet() -> None:
     cluster = converted_cluster(5, "none")
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.put(replicas[0], b"k", changes=add(1))
@@ -121,7 +121,7 @@ def test_writes_that_only_hints_hold_are_converted() -> None:
     assert not cluster.hints()
 
 
-def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
+def test_a_write_that_lost_by_timestamp_does_not_return_as_a_sibling() -> None:
     cluster = converted_cluster(3, "lww")
     cluster.isolate(1)
     cluster.put(1, b"k", b"lost", w=1)
@@ -133,7 +133,7 @@ def test_a_write_that_lost_by_its_time_does_not_return_as_a_sibling() -> None:
     assert cluster.values(1, b"k", r=3) == []
 
 
-def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
+def test_a_delete_during_a_conversion_removes_only_what_it_has_seen() -> None:
     cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
     cluster.stalled = True
@@ -145,7 +145,7 @@ def test_a_delete_during_the_change_removes_only_what_it_has_seen() -> None:
     assert (cluster.mode(2), cluster.values(2, b"k")) == ("lww", [b"new"])
 
 
-def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
+def test_an_aborted_conversion_keeps_the_mode_and_all_siblings() -> None:
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
     for value in (b"1", b"2"):
@@ -165,7 +165,7 @@ def test_an_aborted_change_keeps_the_mode_and_all_siblings() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), DIRECTIONS)
-def test_a_change_includes_what_another_region_has_not_received_yet(before: str, after: str) -> None:
+def test_a_conversion_includes_writes_that_another_region_has_not_received_yet(before: str, after: str) -> None:
     cluster = converted_cluster(6, before, regions=("eu", "us"))
     cluster.put(1, b"k", changes=add(1))
     cluster.isolate(2, 4, 6)
@@ -204,7 +204,7 @@ def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(confl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
-def test_another_region_has_the_writes_that_were_decided_during_the_change(conflicts: str) -> None:
+def test_another_region_gets_the_writes_that_were_decided_during_a_conversion(conflicts: str) -> None:
     cluster = converted_cluster(6, "none", regions=("eu", "us"), anti_entropy=True)
     cluster.put(1, b"other", b"v")
     cluster.put(1, b"k", b"v")
@@ -443,7 +443,7 @@ def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regi
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) -> None:
+def test_the_first_attempt_of_a_deleted_write_does_not_return_after_a_conversion(conflicts: str) -> None:
     cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
     cluster.isolate(3)
@@ -466,7 +466,7 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return(conflicts: str) ->
     assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
 
 
-def test_a_sibling_whose_lifetime_was_removed_elsewhere_is_not_dropped_as_expired() -> None:
+def test_a_conversion_keeps_a_sibling_whose_ttl_was_removed_elsewhere() -> None:
     cluster = converted_cluster()
     empty = cluster.get(1, b"k").context  # type: ignore[union-attr]
     cluster.put(1, b"k", b"earlier", empty)

@@ -51,7 +51,7 @@ def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [{"w": "2"}, {"r": "1", "w": "1"}])
-def test_a_deleted_table_also_frees_its_properties(defaults: dict[str, str]) -> None:
+def test_deleting_a_table_also_frees_its_bucket_properties(defaults: dict[str, str]) -> None:
     cluster = cluster_of()
     for bucket, changes in ((b"", defaults), (TABLE, {"conflicts": "none"}), (b"locks", {"conflicts": "none"})):
         done(cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes)))

@@ -132,7 +132,7 @@ def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
-def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
+def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(away: str) -> None:
     cluster = MembershipCluster()
     done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
@@ -159,7 +159,7 @@ def test_later_additions_stay_and_deleted_ones_do_not_return(away: str) -> None:
     assert (call(cluster, "GET", "b:count"), call(cluster, "PFCOUNT", "b:visitors")) == (b"13", 1)
 
 
-def test_a_write_stays_if_its_node_is_killed_before_it_notices_the_cut() -> None:
+def test_a_write_survives_if_its_node_is_killed_before_it_detects_the_partition() -> None:
     cluster = MembershipCluster()
     write(cluster, b"b", b"earlier", b"v", 3, w=1)
     cluster.muted.add(3)
@@ -197,7 +197,7 @@ def test_a_write_after_a_bucket_delete_survives_however_uncertain_its_time_is(do
 
 
 @pytest.mark.extended
-def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
+def test_writes_of_a_fallback_and_of_a_removed_member_survive_an_earlier_bucket_delete() -> None:
     cluster = MembershipCluster(5)
     partition(cluster, 5)
     delete(cluster, b"b")
@@ -211,7 +211,7 @@ def test_the_writes_of_a_fallback_and_of_a_removed_member_stay() -> None:
     assert [cluster.values(1, key, r=3) for key in keys] == [[b"v"]] * len(keys)
 
 
-def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor() -> None:
+def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor_id() -> None:
     cluster = MembershipCluster()
     for _ in range(3):
         result = write(cluster, b"b", b"k", b"v", w=1)
@@ -227,7 +227,7 @@ def test_a_pipelined_get_sees_a_put_that_waits_for_contact_with_peers() -> None:
     assert session.replies()[1] == b"v"
 
 
-def test_a_row_of_a_cancelled_load_does_not_become_live() -> None:
+def test_a_row_of_a_cancelled_bulk_load_does_not_become_visible() -> None:
     cluster = MembershipCluster()
     staged = done(step(cluster, "stage"))["staged"]
     partition(cluster, 3)

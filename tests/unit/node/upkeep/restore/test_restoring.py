@@ -80,7 +80,7 @@ def test_a_context_of_the_old_cluster_replaces_what_it_has_seen() -> None:
     assert new.values(2, b"k") == [b"by the old client"]
 
 
-def test_later_writes_and_deletes_win_over_a_second_restore() -> None:
+def test_later_writes_and_deletes_win_over_a_repeated_restore() -> None:
     old = SmallCluster()
     put(old, b"old")
     old.world.run(100)
@@ -99,7 +99,7 @@ def test_later_writes_and_deletes_win_over_a_second_restore() -> None:
 @pytest.mark.parametrize(
     "changes", [[Change(ADD, COUNTER, n) for n in (5, 1)], [Change(ASSIGN, SET + name, b"") for name in (b"a", b"b")]]
 )
-def test_a_key_that_a_client_wrote_first_is_merged_or_reported(
+def test_a_restore_merges_or_reports_a_key_that_a_client_wrote_first(
     conflicts: Any, outcome: str, changes: list[Change]
 ) -> None:
     old, new = (SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=True)) for _ in range(2))
@@ -181,7 +181,7 @@ def test_invalid_restores_are_refused() -> None:
     assert len(replies) == RESTORE_BATCHES_MAX + 1
 
 
-def test_a_voting_region_of_one_node_can_be_restored_into() -> None:
+def test_a_backup_can_be_restored_into_a_deciding_region_of_one_node() -> None:
     defaults = BucketProperties(conflicts="none", strict=True)
     new = SmallCluster(4, defaults=defaults, regions=("eu", "us", "us", "us"))
     new.world.run(3_000)

@@ -64,7 +64,7 @@ def test_a_record_that_awaits_removal_is_not_proposed_again() -> None:
     assert sum(node.sweep.report()["records_waiting"] for node in cluster.nodes.values()) == 20
 
 
-def test_only_a_key_that_is_written_again_is_spared_from_its_batch() -> None:
+def test_only_a_key_that_is_written_again_is_dropped_from_its_removal_batch() -> None:
     cluster = expired(20)
     sweep(cluster)
     cluster.put(2, b"00007", b"new")
@@ -106,7 +106,7 @@ def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
     assert stored(cluster) == 0 and node.storage.trees.empty()
 
 
-def test_keys_that_are_removed_in_time_do_not_count_as_backlog() -> None:
+def test_keys_that_are_removed_on_time_do_not_count_as_backlog() -> None:
     cluster = expired(10)
     sweep(cluster)
     assert questions(cluster) and backlog(cluster) == 0

@@ -106,7 +106,7 @@ def test_a_disk_failure_ends_only_the_current_sweep_and_the_next_one_continues()
 
 
 @pytest.mark.sources
-def test_the_sweep_runs_in_bounded_steps_within_its_budget() -> None:
+def test_the_sweep_does_not_evict_cached_records() -> None:
     cluster = SmallCluster(size=1, options=OPTIONS)
     for index in range(3 * SWEEP_CHUNK_RECORDS):
         cluster.put(1, b"%04d" % index, b"v")
@@ -219,7 +219,9 @@ def test_the_only_copy_of_a_key_is_handed_over_before_it_is_dropped() -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("status", [Status.FENCED, None])
 @pytest.mark.parametrize("refused", [HoldsAsk, Write])
-def test_a_copy_that_a_replica_does_not_accept_is_kept(refused: type[PeerMessage], status: Status | None) -> None:
+def test_a_leftover_copy_that_a_replica_does_not_accept_is_kept(
+    refused: type[PeerMessage], status: Status | None
+) -> None:
     """One replica ignores the offer, or reports that it lacks the record and then does not accept it."""
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
@@ -265,7 +267,7 @@ def test_status_reports_the_progress_of_the_sweep() -> None:
 
 
 @pytest.mark.parametrize("held", [HoldsReply, WriteReply])
-def test_a_copy_offered_under_one_ring_is_not_dropped_under_the_next(held: type[PeerMessage]) -> None:
+def test_a_leftover_copy_offered_under_one_ring_is_not_dropped_under_the_next(held: type[PeerMessage]) -> None:
     """Under the next ring, this node may own the record again, and may already count as filled with it."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]

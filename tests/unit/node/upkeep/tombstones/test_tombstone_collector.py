@@ -25,7 +25,7 @@ def siblings(cluster: SmallCluster, key: bytes = b"k") -> list[list[bytes]]:
     return [[s.value for s in decode_record(body).siblings] if body else [] for body in cluster.bodies(key)]
 
 
-def test_a_tombstone_is_collected_from_all_replicas_after_grace_and_not_before() -> None:
+def test_a_tombstone_is_collected_from_all_replicas_after_the_grace_period_and_not_before() -> None:
     cluster = SmallCluster(options=OPTIONS)
     deleted(cluster)
     cluster.wait(hours=GRACE_HOURS - 0.01)
@@ -132,7 +132,7 @@ def test_a_put_between_the_confirmation_and_the_removal_of_a_tombstone_is_kept()
     assert siblings(cluster) == [[b"new"]] * 3, "the tombstone beside it goes, the value stays"
 
 
-def test_a_put_concurrent_with_the_delete_is_kept_when_the_tombstone_goes() -> None:
+def test_a_put_concurrent_with_a_delete_is_kept_when_the_tombstone_is_collected() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     read = cluster.get(1, b"k", r=3)
@@ -223,7 +223,7 @@ def test_a_replica_confirms_only_once_the_tombstone_is_on_its_disk() -> None:
     assert gone(cluster)
 
 
-def test_a_replica_that_missed_the_removal_is_told_again_and_repeats_are_harmless() -> None:
+def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_are_harmless() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -245,7 +245,7 @@ def test_a_replica_that_missed_the_removal_is_told_again_and_repeats_are_harmles
     assert cluster.counter("records_collected") == 3
 
 
-def test_a_replica_that_missed_the_removal_brings_back_a_tombstone_and_no_value() -> None:
+def test_a_replica_that_missed_a_removal_brings_back_the_tombstone_but_not_the_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -288,7 +288,7 @@ def test_a_late_message_or_one_of_another_ring_is_ignored() -> None:
     assert None not in cluster.bodies(b"k")
 
 
-def test_collecting_mints_no_version_and_writes_no_record_elsewhere() -> None:
+def test_tombstone_collection_creates_no_version_and_writes_no_other_record() -> None:
     cluster = SmallCluster(options=OPTIONS)
     deleted(cluster)
     ceilings = [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()]
