@@ -20,6 +20,13 @@ class TransactionTooLarge(CallerError):
     """A transaction exceeds one of the node's limits."""
 
 
+def too_many_bytes(verb: str, bytes_max: int) -> TransactionTooLarge:
+    return TransactionTooLarge(
+        f"a script or transaction {verb} at most {bytes_max} bytes, so nothing was changed. "
+        "Split it, or raise transaction_bytes_max"
+    )
+
+
 class Database:
     """A node's store, with the ports and caches that operations need. `random` returns a float in [0, 1)."""
 
@@ -67,10 +74,7 @@ class Database:
     def check_transaction_bytes(self, size_bytes: int, verb: str) -> None:
         """Raise `TransactionTooLarge` if a transaction may not read or write this much."""
         if size_bytes > self.transaction_bytes_max:
-            raise TransactionTooLarge(
-                f"a script or transaction {verb} at most {self.transaction_bytes_max} bytes, so nothing was changed. "
-                "Split it, or raise transaction_bytes_max"
-            )
+            raise too_many_bytes(verb, self.transaction_bytes_max)
 
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""

@@ -159,8 +159,7 @@ class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     transaction_keys_max: int = TRANSACTION_KEYS_MAX_DEFAULT
     """Most keys of `conflicts=none` buckets that one `MULTI`, script or `MSET` may use, from 1000 to 250000."""
     transaction_bytes_max: int = TRANSACTION_BYTES_MAX
-    """Most bytes that one `MULTI` or script may find in those keys, and that a script may write as strings, from 1 to
-    128 MiB."""
+    """Most bytes that one `MULTI` or script may find in those keys, or write as strings, from 1 to 128 MiB."""
     clock_skew_max_ms: int = CLOCK_SKEW_MAX_MS
     """Difference between clocks that the node tolerates, in milliseconds. A node that is further from most hosts
     stops serving."""

@@ -130,6 +130,9 @@ class _Commands:
         size = int(last) % limits.SCRIPT_DATA_BYTES_MAX if last.isdigit() and len(last) < 10 else 1
         return replies.bulks([b"%d" % one for one in range(size % 1_000)]) if size % 2 else replies.bulk(bytes(size))
 
+    def is_short(self, arguments: list[bytes]) -> bool:
+        return len(arguments) % 2 == 0
+
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         return self.reply_to(arguments, resp3)
 

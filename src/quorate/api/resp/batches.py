@@ -335,10 +335,14 @@ class _Batch:
         places, table, clock = self._transaction.places, call.connection.server.commands, call.database.clock
 
         async def body(inside: Call) -> None:
+            workspace = inside.workspace
+            assert workspace is not None, "the body runs in a transaction"
             step_ends_ms = clock.monotonic_ms() + limits.ISOLATED_STEP_MS
             for place in places:
                 arguments = self._commands[place]
                 self._store_reply(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
+                # SETRANGE, SETBIT and COPY make large values from short commands.
+                inside.database.check_transaction_bytes(workspace.string_bytes, "writes")
                 if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
                     raise CallerError(_TOO_MANY_REPLIES)
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:

@@ -236,6 +236,7 @@ class _Batch:
                 if takes_locks or workspace.missing_listings or not self._may_keep_reads():
                     reads.clear()
                 return None
+            self._database.check_transaction_bytes(workspace.string_bytes, "writes")
             writes = workspace.writes()
         except (WatchedKeyChanged, Failed, CallerError) as error:
             # Reading so many keys again would delay the refusal by seconds.

@@ -218,7 +218,8 @@ def test_a_long_script_works_in_a_transaction_and_in_another_database() -> None:
 def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
     client = Clients().client()
-    assert "the script has run for too long" in answer(client, "EVAL", COUNT + rest, 1, "n")
+    cause = "transaction_bytes_max" if "large" in rest else "the script has run for too long"
+    assert cause in answer(client, "EVAL", COUNT + rest, 1, "n")
     assert client.call("GET", "n") is None
     assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
 
@@ -230,7 +231,7 @@ def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copi
     called, reply_to = [], ScriptCalls.reply_to
     monkeypatch.setattr(ScriptCalls, "reply_to", lambda *given: called.append(1) or reply_to(*given))
     script = "local all = {('x'):rep(2^20)} for n = 2, 70 do all[n] = all[1] end redis.call('ECHO', unpack(all))"
-    assert "too long" in answer(Clients().client(), "EVAL", script, 0)
+    assert "transaction_bytes_max" in answer(Clients().client(), "EVAL", script, 0)
     assert not called
 
 
@@ -309,3 +310,34 @@ def test_a_long_script_can_yield_after_select() -> None:
         patch.setattr(sandbox, "SCRIPT_COMMANDS_MS_MAX", 0)
         assert answer(client, "EVAL", script, 1, "n", *range(4_200)) == 4_200
     assert client.together(("EXISTS", "t"), ("SELECT", 1), ("SCARD", "t")) == [0, b"OK", 4_200]
+
+
+@pytest.fixture
+def short_commands_on_the_thread(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Slow the wall clock, so that several commands fit into one step. The list shows which ran on the thread."""
+    looks, start, found = count(), ScriptCalls._start, []
+
+    def noting(self, arguments):
+        found.append(threading.current_thread().name == "script")
+        return start(self, arguments)
+
+    monkeypatch.setattr(sandbox, "perf_counter", lambda: next(looks) * 0.000_05)
+    monkeypatch.setattr(sandbox, "SCRIPT_INSTRUCTIONS_MAX", 1_000)
+    monkeypatch.setattr(ScriptCalls, "_start", noting)
+    return found
+
+
+def test_most_short_commands_of_a_long_script_need_no_switch_of_threads(short_commands_on_the_thread) -> None:
+    client = Clients(1).client()
+    assert answer(client, "EVAL", f"for _ = 1, 1e5 do end {COUNT} return redis.call('GET', KEYS[1])", 1, "n") == b"300"
+    assert 200 < sum(short_commands_on_the_thread) < 300
+
+
+@pytest.mark.usefixtures("short_commands_on_the_thread")
+@pytest.mark.parametrize(("keys_max", "bytes_max"), [(20, 1_000_000), (1_000, 2_000)])
+def test_short_commands_count_towards_the_limits(keys_max: int, bytes_max: int) -> None:
+    clients = Clients(1)
+    clients.servers[1].database.limit_transactions(keys_max, bytes_max)
+    script = "for _ = 1, 1e5 do end for i = 1, 40 do redis.pcall('SET', 'k' .. i, ARGV[1]) end"
+    assert "nothing was changed" in str(answer(clients.client(), "EVAL", script, 0, "v" * 100))
+    assert answer(clients.client(), "DBSIZE") == 0

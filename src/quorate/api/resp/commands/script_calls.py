@@ -15,7 +15,7 @@ from quorate.api.resp.subscriptions import check_channel
 from quorate.base import steps
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
-from quorate.base.limits import MIB, SCRIPT_DATA_BYTES_MAX
+from quorate.base.limits import MIB, PAGE_FANOUT, SCRIPT_DATA_BYTES_MAX
 from quorate.data.keys import Key
 from quorate.data.session import Operation
 from quorate.data.transactions.lookahead import Lookahead
@@ -26,6 +26,12 @@ _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
 """Each page of a SCAN costs another run of the script, so it has at least this many keys."""
 _KEYS_PER_STEP: Final = 512
+_SHORT_ARGUMENTS_MAX: Final = 32
+_SHORT_COMMANDS: Final = frozenset(
+    b"GET SET SETEX PSETEX SETNX INCR INCRBY DECR DECRBY DEL UNLINK EXISTS TYPE EXPIRE PEXPIRE TTL PTTL HGET HMGET "
+    b"HSET HMSET HDEL HINCRBY SADD SREM SISMEMBER ZADD ZREM ZSCORE LPUSH RPUSH".split()
+)
+"""Common commands whose work depends only on the number of their arguments."""
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
@@ -60,6 +66,17 @@ class ScriptCalls:
             return replies.caller_error(error)
         finally:
             self._call.in_script = False
+
+    def is_short(self, arguments: list[bytes]) -> bool:
+        call, workspace = self._call, self._call.workspace
+        assert workspace is not None, "a script is a transaction"
+        if not 1 < len(arguments) <= _SHORT_ARGUMENTS_MAX or arguments[0].upper() not in _SHORT_COMMANDS:
+            return False
+        try:  # A write may first have to split a large collection into pages.
+            is_small = len(workspace.edited_elements(call.key(arguments[1]))) <= PAGE_FANOUT**2
+        except CallerError:
+            return False
+        return is_small and workspace.string_bytes <= call.database.transaction_bytes_max
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command, which may pause, and return its reply. Raises `CallerError` to stop the script."""

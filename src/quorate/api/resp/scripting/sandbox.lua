@@ -21,8 +21,8 @@ local FEW_ARGUMENTS = 100
 -- that exists already needs none.
 KEPT_MESSAGE = "error in error handling"
 
--- These two take and return nothing, so Python allocates nothing in Lua for them.
-local limit_memory, make_room = from_python.limit_memory, from_python.make_room
+-- These three take and return nothing, so Python allocates nothing in Lua for them.
+local limit_memory, make_room, sent_too_much = from_python.limit_memory, from_python.make_room, from_python.sent_too_much
 local memory_scale = from_python.memory_scale
 
 local function check_memory()
@@ -132,6 +132,7 @@ local function call(...)
     end
   end
   commands_left = commands_left - 1
+  if bytes_left < 0 then sent_too_much() end
   if commands_left < 0 or bytes_left < 0 then stop() end
   local reply = reply_to(arguments, count)
   check_time()

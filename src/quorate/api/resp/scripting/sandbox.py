@@ -6,6 +6,7 @@ runs inside a protected call: `sandbox.lua` sets the limit on entry, and raises 
 A script first runs on the event loop's thread, and gets a few milliseconds. If it needs more, it starts again in a new
 Lua state, and pauses regularly for other requests. Lua 5.1 cannot yield from a hook or inside `pcall`, so that run has
 a thread of its own, which serves only as a coroutine: the thread and the event loop never run at the same time.
+Short commands run on that thread too, because a switch of threads costs as much as one of them.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
 """Extra memory while Python has control: enough for the largest reply, even if Lua's stack and string table double."""
+_NAMES_BYTES: Final = 4 * MIB
+"""Room for the names of commands and keys, which Lua cannot tell from the data that a script writes."""
 _COPIES_OF_DATA: Final = 3
 """A script may hold a large reply, its elements, and the reply that it makes of them."""
 _UNLIMITED: Final = 0
@@ -84,7 +87,7 @@ class _Coroutine:
     def __init__(self, work: Callable[[_Coroutine], Outcome]) -> None:
         self._requests: SimpleQueue[_Request | Outcome | Exception] = SimpleQueue()
         self._replies: SimpleQueue[bytes] = SimpleQueue()
-        self._is_stopped = False
+        self.is_stopped = False
         usual_bytes = threading.stack_size(_THREAD_STACK_BYTES)
         try:
             threading.Thread(target=self._run, args=(work,), name="script", daemon=True).start()
@@ -102,7 +105,7 @@ class _Coroutine:
 
     def ask(self, request: _Request) -> bytes:
         """Hand control to the event loop, and return its reply. Called on the script's thread."""
-        if self._is_stopped:
+        if self.is_stopped:
             return _STOP
         self._requests.put(request)
         return self._replies.get()
@@ -123,7 +126,7 @@ class _Coroutine:
 
     def stop(self) -> None:
         """Have the thread unwind its script and end. This does not wait, because the garbage collector may call it."""
-        self._is_stopped = True
+        self.is_stopped = True
         self._replies.put(_STOP)
 
 
@@ -134,7 +137,8 @@ class LuaSandbox:
     STOPPED: Final = (LATE, _NO_MEMORY)
     """The errors of a script that has exceeded a limit."""
 
-    def __init__(self, state_bytes_max: int = _STATE_BYTES_MAX) -> None:
+    def __init__(self, state_bytes_max: int = _STATE_BYTES_MAX, data_bytes_max: int = TRANSACTION_BYTES_MAX) -> None:
+        """`data_bytes_max` limits the data in the commands of one run."""
         from lupa import lua51  # noqa: PLC0415 - most nodes run no scripts
 
         self._lua_error, self._lua_type = lua51.LuaError, lua51.lua_type
@@ -149,7 +153,7 @@ class LuaSandbox:
         self._call: Call = _no_command
         self._ask: Call | None = None
         """Set while a script runs in steps. Calling it without a command pauses the script."""
-        self.spent = False
+        self.spent = self.has_sent_too_much = False
         self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
         self._needs_steps = False
         self._scale = 1.0
@@ -168,6 +172,7 @@ class LuaSandbox:
             b"limit_memory": partial(LuaSandbox._allow, weak, state_bytes_max),
             b"make_room": partial(LuaSandbox._allow, weak, state_bytes_max + _ROOM_BYTES),
             b"memory_scale": partial(getattr, weak, "_scale"),
+            b"sent_too_much": partial(setattr, weak, "has_sent_too_much", True),
             b"sha1": digest_of,
             b"bits": _bits,
         }
@@ -178,7 +183,7 @@ class LuaSandbox:
             _STEP_S,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
             SCRIPT_COMMANDS_MAX,
-            TRANSACTION_BYTES_MAX,
+            data_bytes_max + _NAMES_BYTES,
             state_bytes_max // 4 // KIB,
             _SHORT_BYTES,
         )
@@ -223,7 +228,7 @@ class LuaSandbox:
         if (size_bytes := invocation.size_bytes()) > most:
             return False, b"ERR the arguments of a script have at most %d MiB" % (most // MIB), 0
         self._grow_for(size_bytes)
-        thread = _Coroutine(lambda thread: self._run_in_thread(thread, function, invocation))
+        thread = _Coroutine(lambda thread: self._run_in_thread(thread, function, invocation, commands))
         began = paused_at = thread_time()
         elements = 0
         try:
@@ -237,19 +242,25 @@ class LuaSandbox:
                 if request.arguments:
                     reply = await commands.wait_for_reply(request.arguments, request.resp3)
                     elements = max(elements, _element_count(reply))
-                if not request.arguments or thread_time() > paused_at + _STEP_S:
+                if not request.arguments or thread_time() + request.used_s > paused_at + _STEP_S:
                     await commands.pause()
-                    paused_at = thread_time()
+                    paused_at = thread_time() + request.used_s
                 request = thread.resume(reply)
             return request
         finally:
             thread.stop()
 
-    def _run_in_thread(self, thread: _Coroutine, function: Any, invocation: Invocation) -> Outcome:
-        began = thread_time()
+    def _run_in_thread(self, thread: _Coroutine, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
+        began, step_ends = thread_time(), 0.0
 
         def ask(arguments: list[bytes], resp3: bool) -> bytes:
-            return thread.ask(_Request(thread_time() - began, arguments, resp3))
+            nonlocal step_ends
+            may_run = arguments and not thread.is_stopped and perf_counter() < step_ends
+            if may_run and commands.is_short(arguments):
+                return commands.reply_to(arguments, resp3)
+            reply = thread.ask(_Request(thread_time() - began, arguments, resp3))
+            step_ends = perf_counter() + _STEP_S / 2
+            return reply
 
         self._call, self._ask = ask, ask
         self._own_end, self._whole_end = began + _STEP_S, inf
@@ -409,6 +420,9 @@ class Commands(Protocol):
     """Runs the commands of one run of a script. `resp3` selects the protocol of a reply."""
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes: ...
+
+    def is_short(self, arguments: list[bytes]) -> bool:
+        """True if a command needs no pause, whatever its keys hold."""
 
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command like `reply_to`, but let other requests run during a long one."""

@@ -18,6 +18,7 @@ from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
+from quorate.data.database import too_many_bytes
 from quorate.data.failures import Failed
 
 CHANNEL: Final = b"\0script"
@@ -150,8 +151,10 @@ class Scripts:
         self.long_runs.append(commands)
         try:
             await commands.pause()
-            sandbox = LuaSandbox()
+            sandbox = LuaSandbox(data_bytes_max=max(commands.data_bytes_max(), limits.TRANSACTION_BYTES_MAX))
             outcome = await sandbox.run_in_steps(sandbox.compile(body), invocation, commands)
+            if sandbox.has_sent_too_much:
+                raise too_many_bytes("writes", commands.data_bytes_max())
             return _reply(sandbox, digest, invocation, *outcome)
         finally:
             self.long_runs.remove(commands)

@@ -260,3 +260,16 @@ def test_the_intents_of_a_failed_attempt_do_not_block_the_next_attempt():
     assert isinstance(cluster.client(2).call(*INVALIDATE), ReplyError)
     cluster.world.run(3_000)
     assert cluster.client(3).call(*INVALIDATE) == 1
+
+
+@pytest.mark.parametrize("way", ["script", "MULTI"])
+@pytest.mark.parametrize("excess", [0, 1])
+def test_a_transaction_may_write_exactly_as_much_as_the_setting_allows(way, excess):
+    cluster = TransactionCluster(1)
+    client, size = cluster.client(1), 1 << 20
+    cluster.server(1).database.limit_transactions(1_000, 2 * size)
+    commands = [["SETRANGE", "b:x", size - 1, "v"], ["SETRANGE", "b:y", size - 1 + excess, "v"]]
+    script = " ".join([f"redis.call{tuple(command)}" for command in commands])
+    reply = client.call("EVAL", script, 0) if way == "script" else client.multi(commands)
+    assert ("transaction_bytes_max" in str(reply)) == bool(excess)
+    assert client.call("EXISTS", "b:x", "b:y") == (0 if excess else 2)
