@@ -80,6 +80,8 @@ async def atomically(
 
 async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
     """Run `body` atomically, or else, if a key is in an always-writable bucket, without isolation."""
+    if session.workspace is not None and len(keys) == 1:
+        return await body(session)
     if session.spans(keys):
         return await atomically(session, keys, body)
     if len(keys) > 1:
@@ -94,6 +96,8 @@ def read_modify_write(
 
     @wraps(operation)
     def decorated(session: Session, key: Key, /, *arguments: P.args, **named: P.kwargs) -> Operation[T]:
+        if session.workspace is not None:
+            return operation(session, key, *arguments, **named)
         return atomically_if_possible(session, [key], lambda inside: operation(inside, key, *arguments, **named))
 
     return decorated
