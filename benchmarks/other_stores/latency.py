@@ -1,6 +1,6 @@
 """Measure p50, p99 and p99.9 against the offered load, for both kinds of bucket, etcd and Redis Cluster.
 
-    python -m benchmarks.other_stores.latency [--rates 500,1000,…] [--nodes 3] [--rounds 3] [--plot latency.svg]
+    python -m benchmarks.other_stores.latency [--rates 1000,2000,…] [--nodes 3] [--rounds 3] [--plot latency.svg]
 
 Half of the requests are puts and half are gets, of random keys. They are due at random times, however long earlier ones
 take (an open loop), and latency counts from the time due. So a stall affects every request that was due during it.
@@ -53,11 +53,11 @@ Curves = dict[str, dict[int, list[Turn]]]
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rates", default="500,1000,2000,4000,8000,16000", help="requests a second")
+    parser.add_argument("--rates", default="1000,2000,4000,8000,16000", help="requests a second")
     parser.add_argument("--nodes", type=int, default=3, help="size of each cluster; Redis has a replica for each too")
     parser.add_argument("--rounds", type=int, default=3, help="turns of each store at each rate")
     parser.add_argument("--seconds", type=float, default=2, help="the shortest duration of a turn")
-    parser.add_argument("--requests", type=int, default=3_000, help="the fewest requests in a turn")
+    parser.add_argument("--requests", type=int, default=5_000, help="the fewest requests in a turn")
     parser.add_argument("--value-bytes", type=int, default=1_000, help="size of each value")
     parser.add_argument("--keys", type=int, default=10_000, help="number of keys")
     parser.add_argument("--plot", type=Path, help="an SVG or PNG file; needs matplotlib")

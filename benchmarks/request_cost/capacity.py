@@ -1,6 +1,6 @@
 """Measure the tables behind docs/operate/capacity.md, and check that page's formula for processor time.
 
-    python -m benchmarks.request_cost.capacity [--rounds 3] [--seconds 1.5] [--keys 50000]
+    python -m benchmarks.request_cost.capacity [--rounds 3] [--seconds 1] [--keys 50000]
 
 Three nodes serve Redis's SET and GET on 64 connections, each with one request at a time. Requests go to any node, as
 from clients that do not know the ring. Below the peak, they are sent at random times. Processor time is that of all
@@ -73,7 +73,7 @@ MIXES = [Workload(bucket, 0.5, size) for bucket in BUCKETS for size in (SMALL_BY
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3, help="turns of each case")
-    parser.add_argument("--seconds", type=float, default=1.5, help="duration of a turn")
+    parser.add_argument("--seconds", type=float, default=1, help="duration of a turn")
     parser.add_argument("--keys", type=int, default=50_000, help="keys for disk and memory; 0 skips that part")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-capacity-") as folder:
