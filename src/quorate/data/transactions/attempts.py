@@ -35,6 +35,7 @@ _ATTEMPTS_MIN: Final = 3
 """Every transaction gets this many attempts, even if each takes longer than `ISOLATED_MS_MAX`."""
 _LEASE_MS_PER_KEY_MAX: Final = 30
 _LEASE_PER_AGE: Final = 4
+_WRITES_PER_STEP: Final = 4_096
 _TICKET_RANDOM_BITS: Final = 20
 _THRIFTY_RACES_MAX: Final = 2
 """After this many lost races, a transaction locks all its keys, and stops reading speculatively."""
@@ -205,7 +206,9 @@ class Attempts:
             return CommitResult(await self.are_unchanged(reads))
         if len(reads) == 1:
             return await self._write_one(writes[0])
-        for write in writes:
+        for count, write in enumerate(writes):
+            if not count % _WRITES_PER_STEP and len(writes) > _WRITES_PER_STEP:
+                await self._session.pause()
             del reads[write.bucket, write.key]
         return await self.write_all(writes, reads)
 

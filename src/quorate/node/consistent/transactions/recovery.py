@@ -39,6 +39,8 @@ from quorate.values.transactions.protocol import (
 )
 
 CHECK_INTERVAL_MS: Final = 1_000
+_CHECKED_KEYS_PER_MS: Final = 25
+"""The check visits every intent, so it runs less often in a large transaction. Blocked requests do not need it."""
 _ASK_AFTER_MS: Final = 4
 """Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
@@ -198,7 +200,7 @@ class Recovery:
                 if done and overdue == pending and self._open.get(key) is pending:
                     del self._open[key]
             await pause(self._ports, 0)
-        return CHECK_INTERVAL_MS
+        return CHECK_INTERVAL_MS + len(self._open) // _CHECKED_KEYS_PER_MS
 
     async def _finish(self, key: bytes, pending: Pending) -> bool:
         done = True
