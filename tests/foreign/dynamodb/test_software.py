@@ -94,6 +94,8 @@ def outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
 
 def is_documented(request: Any, reply: Any) -> bool:
     """True where AWS's documentation differs from both dynalite and moto."""
+    if reply == "ConditionalCheckFailedException" and "'absent': {'ComparisonOperator': 'NOT_CONTAINS'" in str(request):
+        return True  # The legacy NOT_CONTAINS is false for a missing attribute.
     if not isinstance(reply, dict) or "NOT NOT" in str(request):
         return "NOT NOT" in str(request)
     fetches = request.get("IndexName") == "local" and (
