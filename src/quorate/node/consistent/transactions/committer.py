@@ -32,7 +32,15 @@ from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS,
 from quorate.node.consistent.transactions.guarded_deletes import GuardedDeletes
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
-from quorate.node.consistent.transactions.steps import Answer, ask_primary, in_slices, send, send_some, send_to_all
+from quorate.node.consistent.transactions.steps import (
+    Answer,
+    ask_primary,
+    in_slices,
+    keys_per_chunk,
+    send,
+    send_some,
+    send_to_all,
+)
 from quorate.node.consistent.watches import Watches
 from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Step
@@ -235,7 +243,7 @@ class Committer:
         # If no intent holds a write, discard them even after a commit. That has the same effect, and needs no sync.
         action = APPLY if done and commit.written else DISCARD
         step = Step(action, intent.transaction, lease_ms=FORGET_AFTER_MS if syncs_later else 0)
-        resolved = await send_to_all(node, commit.prepared, step, timeout_ms)
+        resolved = await send_to_all(node, commit.prepared, step, timeout_ms, commit.chunk_keys)
         if done and resolved and not syncs_later:
             commit_records.on_finished(intent.primary, intent.transaction)
         if not (done or resolved) and intent.patience_ms >= limits.COMMIT_MS_MAX:
@@ -277,6 +285,7 @@ class _Commit:
         """The keys that may have an intent."""
         self.changes_max = max([len(write.changes) for write in request.writes if write is not primary], default=0)
         """The largest number of changes in any one intent."""
+        self.chunk_keys = keys_per_chunk(request.writes)
 
     async def prepare(self) -> CommitResult | Failure | None:
         """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
@@ -295,7 +304,7 @@ class _Commit:
         if any(put.condition for put in puts):
             ordered = heapq.merge(*await in_slices(node, puts, lambda part: [sorted(part, key=_name)]), key=_name)
         left = (put if put.step is guard else replace(put, step=step) for put in ordered)
-        while chunk := list(islice(left, limits.FAN_OUT_REQUESTS_MAX)):
+        while chunk := list(islice(left, self.chunk_keys)):
             if self._since_began() > self._limit_ms:
                 return _AGAIN
             insists = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorate.base.failure import Code, Failure
-from quorate.base.limits import FAN_OUT_REQUESTS_MAX
+from quorate.base.limits import FAN_OUT_REQUESTS_MAX, MIB
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.net.waits import Wait, pause, together
@@ -21,6 +21,7 @@ U = TypeVar("U")
 Answer = PutResult | Failure
 _VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
 _ITEMS_PER_STEP: Final = 2_048
+_CHUNK_BYTES: Final = 4 * MIB
 _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
@@ -37,6 +38,12 @@ async def in_slices(node: NodeContext, items: Sequence[T], convert: Callable[[Se
             await pause(node.ports, 0)
         converted += convert(items[at : at + _ITEMS_PER_STEP])
     return converted
+
+
+def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
+    """How many keys get a step at a time. With many large values at once, their leader would be overloaded."""
+    size_bytes = sum([len(write.value) for write in writes])
+    return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 
 
 async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
@@ -62,15 +69,17 @@ def _may_repeat(request: PutRequest, failure: Failure) -> bool:
     return bool(request.condition) or (request.step is not None and request.step.action in (APPLY, DISCARD))
 
 
-async def send_to_all(node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0) -> bool:
+async def send_to_all(
+    node: NodeContext, keys: Sequence[KeyName], step: Step, timeout_ms: int = 0, chunk_keys: int = FAN_OUT_REQUESTS_MAX
+) -> bool:
     """Send a step to each key, and return True if none failed. Keys in always-writable buckets are skipped."""
     all_done = True
-    for at in range(0, len(keys), FAN_OUT_REQUESTS_MAX):
-        names = [key for key in keys[at : at + FAN_OUT_REQUESTS_MAX] if node.view.bucket(key[0]).serialised]
+    for at in range(0, len(keys), chunk_keys):
+        names = [key for key in keys[at : at + chunk_keys] if node.view.bucket(key[0]).serialised]
         chunk = [PutRequest(*key, timeout_ms=timeout_ms, step=step) for key in names]
-        answers = await send_some(node, chunk, all_done and len(keys) > FAN_OUT_REQUESTS_MAX)
+        answers = await send_some(node, chunk, all_done and len(keys) > chunk_keys)
         all_done = all_done and Failure not in map(type, answers)
-        if at and not at % _ITEMS_PER_STEP:
+        if at >= _ITEMS_PER_STEP and at % _ITEMS_PER_STEP < chunk_keys:
             await pause(node.ports, 0)  # Refusals arrive without any wait, so yield to other requests.
     return all_done
 

@@ -11,7 +11,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.dynamo.quorum.messages import Read
-from quorate.node.consistent.transactions import steps
+from quorate.node.consistent.transactions import committer, steps
 from quorate.values.transactions.protocol import ABORT, APPLY, CHECK, COMMIT, PREPARE
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -273,3 +273,18 @@ def test_a_transaction_may_write_exactly_as_much_as_the_setting_allows(way, exce
     reply = client.call("EVAL", script, 0) if way == "script" else client.multi(commands)
     assert ("transaction_bytes_max" in str(reply)) == bool(excess)
     assert client.call("EXISTS", "b:x", "b:y") == (0 if excess else 2)
+
+
+@pytest.mark.extended
+def test_large_values_are_committed_a_few_at_a_time(monkeypatch):
+    cluster, chunks, send_some = TransactionCluster(1), [], steps.send_some
+
+    def counting(node, requests, insists):
+        chunks.append(len(requests))
+        return send_some(node, requests, insists)
+
+    monkeypatch.setattr(steps, "send_some", counting)
+    monkeypatch.setattr(committer, "send_some", counting)
+    client = cluster.client(1)
+    assert client.call("EVAL", "for i = 1, 9 do redis.call('SETRANGE', 'b:' .. i, 2^20 - 1, 'v') end", 0) is None
+    assert client.call("STRLEN", "b:9") == 1 << 20 and chunks == [4] * 4
