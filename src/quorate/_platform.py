@@ -36,6 +36,10 @@ _DESCRIPTORS: Final = Path("/proc/self/fd")
 _THREADS: Final = Path("/proc/self/task")
 _NOT_SUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
+_HUGE_PAGES: Final = Path("/sys/kernel/mm/transparent_hugepage")
+_HUGE_PAGE_BYTES: Final = 2 << 20
+_HUGE_PAGES_MAX: Final = 64
+_MADV_COLLAPSE: Final = 25
 _TIME_ERROR: Final = 5
 """What adjtimex(2) returns if the clock is not synchronised."""
 _TIMEX_BYTES: Final = 512
@@ -303,6 +307,41 @@ def resident_bytes() -> int:
         return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
     except OSError:
         return peak_memory_bytes()
+
+
+def use_huge_pages(settings: Path = _HUGE_PAGES) -> int:
+    """Move the code and data that this process uses now into huge pages, and return their number. Blocks.
+
+    A request that arrives alone finds the processor's address cache cold, and touches hundreds of small pages. Memory
+    that is mostly unused stays as it is, and so does all of it if the operator has turned huge pages off.
+    """
+    import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
+
+    try:
+        is_off = "[never]" in (settings / "enabled").read_text()
+        if is_off or int((settings / "hpage_pmd_size").read_text()) != _HUGE_PAGE_BYTES:
+            return 0
+        starts = _huge_page_starts(Path("/proc/self/maps").read_bytes())
+    except OSError:
+        return 0
+    mincore, madvise, count = _c_function("mincore"), _c_function("madvise"), 0
+    size, pages = ctypes.c_size_t(_HUGE_PAGE_BYTES), _HUGE_PAGE_BYTES // resource.getpagesize()
+    resident = ctypes.create_string_buffer(pages)
+    for start in map(ctypes.c_void_p, starts if mincore and madvise else ()):
+        if count < _HUGE_PAGES_MAX and mincore(start, size, resident) == 0 and 2 * resident.raw.count(1) >= pages:
+            count += madvise(start, size, _MADV_COLLAPSE) == 0
+    return count
+
+
+def _huge_page_starts(maps: bytes) -> list[int]:
+    """The addresses at which a huge page fits into the private data or the code in `maps` (proc_pid_maps(5))."""
+    starts: list[int] = []
+    for line in maps.splitlines():
+        addresses, permissions, _ = line.split(b" ", 2)
+        if permissions in (b"rw-p", b"r-xp"):
+            start, end = [int(address, 16) for address in addresses.split(b"-")]
+            starts += range(start + -start % _HUGE_PAGE_BYTES, end - _HUGE_PAGE_BYTES + 1, _HUGE_PAGE_BYTES)
+    return starts
 
 
 def allow_open_files(wanted: int) -> int:

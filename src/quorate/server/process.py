@@ -34,10 +34,11 @@ import uvloop
 
 from quorate import __version__
 from quorate._compiled import BUILD
-from quorate._platform import allow_open_files, memory_bytes
+from quorate._platform import allow_open_files, memory_bytes, use_huge_pages
 from quorate._process import settle_allocator, settle_garbage_collector
 from quorate.adapters.metrics import Facts, Metrics
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
+from quorate.adapters.runtime.threads import in_thread
 from quorate.adapters.storage.failures import damaged_store
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http_server import HttpServer
@@ -98,6 +99,9 @@ FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_
 """The number of file descriptors that a node asks for: all allowed connections, and plenty for the store."""
 
 log = logging.getLogger("quorate.server")
+
+_HUGE_PAGES_AFTER_MS = 2_000
+"""Late enough that the start does not wait for it."""
 
 
 def run_node(
@@ -274,6 +278,7 @@ class NodeProcess:
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
         web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
         node.ports.tasks.add("readiness", node.readiness.check_until_ready, 0)
+        node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         self._report_ready()
         await self._stopping.wait()
         await _close((client_server, web_server), resp, http, node)
@@ -584,6 +589,10 @@ async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, n
     announced = asyncio.Event()
     node.announce_stop(lambda _: announced.set())
     await announced.wait()
+
+
+async def _move_to_huge_pages() -> None:
+    await in_thread(use_huge_pages)
 
 
 def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:

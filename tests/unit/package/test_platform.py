@@ -7,12 +7,14 @@ import fcntl
 import os
 import select
 import socket
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file
+from quorate._platform import keep_alive, pass_as_files, peer_closed, sync_file, use_huge_pages
 
 
 def sync_with_failing_flush(code: int, folder: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -90,3 +92,25 @@ def test_tcp_keep_alive_uses_the_macos_option_names_and_survives_a_reset(monkeyp
     keep_alive(cast(Any, Reset()), 30, 3)
     assert options[socket.SOL_SOCKET, socket.SO_KEEPALIVE] == 1
     assert (options[socket.IPPROTO_TCP, 16], options[socket.IPPROTO_TCP, socket.TCP_KEEPCNT]) == (30, 3)
+
+
+def test_huge_pages_are_not_used_if_they_are_turned_off_or_unknown(tmp_path: Path) -> None:
+    assert use_huge_pages(tmp_path) == 0
+    (tmp_path / "enabled").write_text("always madvise [never]\n")
+    (tmp_path / "hpage_pmd_size").write_text("2097152\n")
+    assert use_huge_pages(tmp_path) == 0
+
+
+@pytest.mark.extended
+def test_huge_pages_keep_the_data_and_leave_unused_memory_alone() -> None:
+    program = """
+import mmap
+from quorate._platform import resident_bytes, use_huge_pages
+used, sparse = b"x" * (8 << 20), mmap.mmap(-1, 128 << 20, mmap.MAP_PRIVATE)
+sparse[:: 1 << 20] = b"y" * 128
+before = resident_bytes()
+use_huge_pages()
+assert used.count(b"x") == 8 << 20
+assert resident_bytes() - before < 32 << 20
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
