@@ -83,7 +83,7 @@ class LoopScheduler:
         """The callbacks to run in the next iteration of the event loop."""
         self._last: list[Callable[[], None]] = []
         """The callbacks to run after those. What they flush then leaves without waiting for another iteration."""
-        self._is_scheduled = self._is_running_soon = False
+        self._is_scheduled = self._flushes_next = False
         self._timers: list[_Timer] = []
         self._cancelled = 0
         self._timers_created = 0
@@ -107,8 +107,7 @@ class LoopScheduler:
         self._loop.call_soon_threadsafe(self._run_delivered, callback)
 
     def _run_delivered(self, callback: Callable[[], None]) -> None:
-        if not self._closed:
-            callback()
+        self._run_and_flush([callback])
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         if self._closed:
@@ -119,7 +118,7 @@ class LoopScheduler:
     def call_last(self, callback: Callable[[], None]) -> None:
         if self._closed:
             return
-        if not self._is_running_soon:
+        if not self._flushes_next:
             self._schedule_soon()
         self._last.append(callback)
 
@@ -130,12 +129,15 @@ class LoopScheduler:
             self._loop.call_soon(self._run_soon)
 
     def _run_soon(self) -> None:
-        soon, self._soon = self._soon, []
-        self._is_scheduled, self._is_running_soon = False, True
+        soon, self._soon, self._is_scheduled = self._soon, [], False
+        self._run_and_flush(soon)
+
+    def _run_and_flush(self, callbacks: list[Callable[[], None]]) -> None:
+        self._flushes_next = True
         try:
-            self._run_all(soon)
+            self._run_all(callbacks)
         finally:
-            self._is_running_soon = False
+            self._flushes_next = False
         last, self._last = self._last, []
         self._run_all(last)
 

@@ -15,6 +15,7 @@ from quorate.net.codec import weigh_entries
 from quorate.node.common.context import NodeContext
 from quorate.replica.registers.messages import Accept, Accepted, Entry, GroupMessage, Prepare, Promise
 from quorate.replica.registers.tail import Tail, is_same_term
+from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.pages.layout import may_be_paged
 from quorate.values.registers.register_types import Ballot
@@ -127,7 +128,8 @@ class Follower:
         pages = self._node.storage.pages
         for entry in entries:
             for key, body in entry.records.items():
-                if may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
+                # The first test is much quicker for a long value.
+                if not is_permanent(body) and may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
                     return True
         return False
 
