@@ -32,9 +32,11 @@ def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need") -> None:
     """Raise `CallerError` unless all keys are in `conflicts=none` buckets, or `Failed` if this node is not serving."""
-    for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
-        if not store.bucket_properties(bucket).serialised:
+    checked: bytes | None = None
+    for bucket, _ in keys:
+        if bucket != checked and not store.bucket_properties(bucket).serialised:
             raise needs_no_conflicts(bucket, feature) if store.serves else Failed(NOT_SERVING)
+        checked = bucket
 
 
 def require_streams(store: KeyStore, keys: Iterable[Key]) -> None:

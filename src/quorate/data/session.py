@@ -34,7 +34,7 @@ from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
 from quorate.data.workspaces.workspace import Workspace
-from quorate.dynamo.requests import GetRequest, GetResult, PutResult
+from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.record import VersionVector
 from quorate.dynamo.versions.version_vectors import descends
@@ -71,33 +71,42 @@ class Options(NamedTuple):
 DEFAULTS: Final = Options()
 
 
-class Session:
-    """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`."""
+def _never() -> bool:
+    return False
 
-    command: Sequence[bytes] = ()
-    """The arguments of the Redis command that is running, if any. It determines the names of keyspace events."""
-    client = 0
-    """The id of the Redis client, or 0."""
-    announces = True
-    """False if the session only commits writes that other sessions have noted."""
+
+_NEVER: Final = _never
+
+
+class Session:
+    """The context of one command. A front end overrides `hold`, `reserve`, `renew_rights` and `connected`.
+
+    A compiled object has no `__dict__` to copy, so `fork` and `twin` must name every attribute.
+    """
 
     def __init__(self, database: Database, account: Account = EVERYTHING, options: Options = DEFAULTS) -> None:
         self.database = database
         self.account = account
+        self.command: Sequence[bytes] = ()
+        """The arguments of the Redis command that is running, if any. It determines the names of keyspace events."""
+        self.client = 0
+        """The id of the Redis client, or 0."""
+        self.announces = True
+        """False if the session only commits writes that other sessions have noted."""
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
         """The copies of the keys inside a transaction, where it is also the `store`. None outside."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
-        self.script_is_late: Callable[[], bool] = _never
+        self.script_is_late: Callable[[], bool] = _NEVER
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
-        self.keeps_resolving: Callable[[], bool] = _never
+        self.keeps_resolving: Callable[[], bool] = _NEVER
         """While this returns True, a transaction keeps trying beyond `resolve_ms`, without the locks of its keys."""
-        self.has_left: Callable[[], bool] = _never
+        self.has_left: Callable[[], bool] = _NEVER
         """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
         self.commit_record_suffices = False
         """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
@@ -167,12 +176,21 @@ class Session:
 
     def fork(self, workspace: Workspace | None = None) -> Self:
         """Copy this session for a step with a separate outcome, optionally inside a transaction's `workspace`."""
-        session = object.__new__(type(self))  # Copy by hand, because `copy.copy` takes ten times as long.
-        session.__dict__.update(self.__dict__)
-        session.has_written, session.progress = False, ""
-        if workspace is not None:
-            session.store = session.workspace = workspace
-        return session
+        session = self.twin()
+        session.account, session.command, session.client = self.account, self.command, self.client
+        session.store, session.workspace = (self.store, self.workspace) if workspace is None else (workspace, workspace)
+        session.in_script, session.script_is_late = self.in_script, self.script_is_late
+        session.resolve_ms, session.keeps_resolving = self.resolve_ms, self.keeps_resolving
+        session.has_left, session.commit_record_suffices = self.has_left, self.commit_record_suffices
+        session.locked_source, session.lock_token, session.moved = self.locked_source, self.lock_token, self.moved
+        session.read_before_write, session.pushed = self.read_before_write, self.pushed
+        session.announces, session._writes = self.announces, self._writes
+        session._options, session._ends_ms = self._options, self._ends_ms
+        return cast(Self, session)
+
+    def twin(self) -> Session:
+        """For `fork`: a new session of the same class, with this one's values in the attributes of the subclass."""
+        return Session(self.database)
 
     # Methods for operations.
 
@@ -236,21 +254,20 @@ class Session:
     async def put(self, request: PutRequest) -> PutResult:
         require(self.account, Need.WRITE, request.bucket)
         size = _size_of_request(request)
-        if request.changes:
+        if request.changes and not (self.workspace is not None and self.workspace.at_leader):
             self._require_support(request)
-        if self.workspace is not None and request.changes and not self.in_script:
-            for _ in self.workspace.preparing(request):
-                await self.pause()
+            if self.workspace is not None and not self.in_script:
+                for _ in self.workspace.preparing(request):
+                    await self.pause()
         request = self._with_options(request)
         self.hold(size)
         answer: PutResult | Failure
-        send = self._send_pop if self.has_left is not _never and request.changes else self.store.put
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
-            answer = await steps.Wait(partial(send, request))
+            answer = await steps.Wait(partial(self._sender_of(request), request))
         if type(answer) is Failure:
-            answer = await self._when_ready(send, request, answer)
+            answer = await self._when_ready(self._sender_of(request), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
@@ -267,6 +284,9 @@ class Session:
             if self.workspace is None:
                 await self.await_waiters()
         return result
+
+    def _sender_of(self, request: PutRequest) -> Callable[[PutRequest, PutReply], None]:
+        return self._send_pop if self.has_left is not _NEVER and request.changes else self.store.put
 
     def _with_options(self, request: PutRequest) -> PutRequest:
         options = self._options
@@ -377,10 +397,6 @@ class Session:
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
         return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
-
-
-def _never() -> bool:
-    return False
 
 
 def size_of(found: GetResult) -> int:

@@ -186,6 +186,7 @@ def test_a_restarted_put_remembers_which_replicas_are_bootstrapping(delete: bool
 # --- A command that meets a change of `conflicts` is not done, and can be tried again.
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("line", ["APPEND b:k 2", "SET b:k 2 KEEPTTL"])
 def test_an_edit_during_a_bucket_conversion_is_unavailable_and_changes_nothing(
     line: str, monkeypatch: pytest.MonkeyPatch

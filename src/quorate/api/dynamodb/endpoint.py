@@ -24,18 +24,19 @@ from quorate.api.dynamodb.call import NO_BODY, Call, ReadResult
 from quorate.api.dynamodb.decoding import NOT_DECOMPRESSED, decompressed
 from quorate.api.dynamodb.retries import Retries
 from quorate.api.dynamodb.service import Reply, error_reply
+from quorate.api.dynamodb.session import ClientSession
 from quorate.api.dynamodb.signature import Signature, signature_in, verify
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.problems import Problem
-from quorate.api.logins import Login, Logins
+from quorate.api.logins import Login
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_UNCOUNTED_BYTES
 from quorate.data.failures import Failed
 from quorate.data.rights import Need
-from quorate.data.session import Operation, Session
+from quorate.data.session import Operation
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.errors import TableError
@@ -63,23 +64,6 @@ class _Caller(NamedTuple):
     signature: Signature
     secret: str
     """The secret of the access key. It is empty if no signature has to be verified."""
-
-
-class _ClientSession(Session):
-    logins: Logins
-    login: Login
-    connection: HttpConnection
-    reservation: Reservation
-
-    def renew_rights(self) -> None:
-        self.account = self.logins.rights_of(self.login)
-
-    def reserve(self, size: int) -> None:
-        self.reservation.add(size)
-
-    @property
-    def connected(self) -> bool:
-        return self.connection.transport is not None
 
 
 class Endpoint:
@@ -189,9 +173,8 @@ class Endpoint:
     ) -> Operation[Reply]:
         server, (login, signature, _) = self._server, caller
         server.welcome(connection, login)
-        session = _ClientSession(server.database, login.account)
-        session.logins, session.login, session.connection = server.logins, login, connection
-        session.reservation = reservation = Reservation(connection)
+        reservation = Reservation(connection)
+        session = ClientSession(server, connection, login, reservation.add)
 
         def run(attempt: Attempt | None) -> Operation[Reply]:
             call = Call(session, self._catalog, signature.region, headers.get("Host", ""), attempt)

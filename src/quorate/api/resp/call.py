@@ -39,15 +39,26 @@ class Call(Session):
     library = b""
     """At a leader, the id of the code that the client's node has found for an FCALL."""
 
-    def __init__(self, connection: RespConnection) -> None:
+    def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
+        """`pending` is the command's place, if it has one already."""
         super().__init__(connection.server.database, connection.account)
         self.store = connection.store
         self.connection, self.client = connection, connection.number
-        self.pending = connection.pending_reply()
+        self.pending = connection.pending_reply() if pending is None else pending
         self.resp3 = connection.resp3
         self._login = connection.login
         self.on_pop: Callable[[], None] | None = None
         """Called when a command inside a transaction or script pops an element."""
+
+    def twin(self) -> Session:
+        twin = Call(self.connection, self.pending)
+        twin._login = self._login
+        return self.copied_to(twin)
+
+    def copied_to(self, twin: Call) -> Call:
+        twin.resp3, twin.on_pop, twin.scanned_min = self.resp3, self.on_pop, self.scanned_min
+        twin.selected, twin.taken, twin.library = self.selected, self.taken, self.library
+        return twin
 
     def hold(self, size: int) -> None:
         self.pending.hold(size)

@@ -248,14 +248,25 @@ async def assign(
     expiry_ms: int = BUCKET,
 ) -> Outcomes:
     """Set members. The outcome of each is `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
-    changes = (Change(ASSIGN, kind + member, value, conditions) for member, value in members)
-    return await change(session, key, await slices.collected(session, changes), expiry_ms)
+    return await change(
+        session, key, await slices.collected(session, _assignments(kind, members, conditions)), expiry_ms
+    )
+
+
+def _assignments(kind: bytes, members: Iterable[Member], conditions: int) -> Iterator[Change]:
+    for member, value in members:
+        yield Change(ASSIGN, kind + member, value, conditions)
 
 
 async def remove(session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET) -> int:
     """Remove members, and return how many of them existed."""
-    changes = await slices.collected(session, (Change(REMOVE, kind + member) for member in members))
+    changes = await slices.collected(session, _removals(kind, members))
     return (await change(session, key, changes, expiry_ms)).count(1)
+
+
+def _removals(kind: bytes, members: Iterable[bytes]) -> Iterator[Change]:
+    for member in members:
+        yield Change(REMOVE, kind + member)
 
 
 async def add(

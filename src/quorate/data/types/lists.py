@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import count as count_from
 from typing import Final, TypeVar, cast
 
 from quorate.base.errors import CallerError
@@ -98,7 +99,7 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
         return 0
     step = -1 if left else 1
     end = _place(found[0]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
-    changes = (_assigned(end + step * at, value) for at, value in enumerate(new, 1))
+    changes = map(_assigned, count_from(end + step, step), new)
     await _write(session, key, await slices.collected(session, changes))
     return length + len(new)
 
@@ -201,8 +202,12 @@ def name_between(low: bytes, high: bytes) -> bytes:
 async def replace(session: Session, key: Key, new: Iterable[bytes]) -> int:
     """Replace whatever the key holds by a list, and return its length."""
     places = enumerate(new, LIST_MIDDLE + _PLACES_PER_MS * session.now_ms())
-    members = await slices.collected(session, ((place.to_bytes(8, "big"), element) for place, element in places))
-    return await elements.replace(session, key, LIST, cast("list[elements.Member]", members))
+    members = await slices.collected(session, map(_as_member, places))
+    return await elements.replace(session, key, LIST, members)
+
+
+def _as_member(placed: tuple[int, bytes]) -> elements.Member:
+    return placed[0].to_bytes(8, "big"), placed[1]
 
 
 async def _elements_in(session: Session, members: Members, span: range) -> list[Element]:
@@ -256,11 +261,12 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
         taken = await _elements_in(session, members, range(size)[:count] if left else range(size)[-count:])
         return taken if left else taken[::-1], size
 
-    def reader(members: Members) -> tuple[Elements, int]:
-        size = len(members)
-        return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
+    return await _look(session, key, partial(_end_of, count, left))
 
-    return await _look(session, key, reader)
+
+def _end_of(count: int, left: bool, members: Members) -> tuple[Elements, int]:
+    size = len(members)
+    return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
 
 
 def _check_count(count: int) -> None:

@@ -255,6 +255,7 @@ def test_only_whole_keywords_count_as_branches_in_a_script(word: str) -> None:
     assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)
 
 
+@pytest.mark.sources
 def test_planning_a_large_multi_yields_after_every_few_key_names(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients()
     clients.servers[1].logins.renew({"ann": user(write=("carts",))})
@@ -268,6 +269,7 @@ def test_planning_a_large_multi_yields_after_every_few_key_names(monkeypatch: py
     assert max(map(max, counts)) < 10_000
 
 
+@pytest.mark.sources
 @pytest.mark.extended
 @pytest.mark.parametrize("call", ["call", "pcall"])
 def test_a_script_yields_the_event_loop_within_a_command_on_many_keys(

@@ -64,6 +64,7 @@ def test_a_script_promotes_many_due_jobs_exactly_once(nodes: int) -> None:
     assert [answer(workers[1], "HGET", f"job:{job}", "promoted") for job in (0, 75, 149)] == [b"1"] * 3
 
 
+@pytest.mark.sources
 @pytest.mark.slow
 def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each run and each commit takes longer than the reservation of a small transaction lasts."""
@@ -224,6 +225,7 @@ def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: p
     assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
 
 
+@pytest.mark.sources
 def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -258,6 +260,7 @@ def test_guessed_values_take_no_more_memory_than_real_reads(monkeypatch: pytest.
     assert 0 < len(guessed) < 50
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(
     "wrapped",
     [
@@ -282,6 +285,7 @@ def test_many_script_arguments_are_loaded_in_steps() -> None:
     assert answer(Clients().client(), "EVAL", "return {#ARGV, ARGV[5000]}", 0, *range(5_000)) == [5_000, b"4999"]
 
 
+@pytest.mark.sources
 def test_only_its_own_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.MonkeyPatch) -> None:
     pause = ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 20))

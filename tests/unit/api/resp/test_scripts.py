@@ -110,6 +110,7 @@ until cursor == '0'
 return removed"""
 
 
+@pytest.mark.sources
 def test_a_script_can_delete_the_keys_that_it_scans_over_several_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.api.resp.commands.script_calls._SCANNED_MIN", 2)
     client = Clients().client()

@@ -19,6 +19,7 @@ def client():
     return client
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(
     ("line", "reply"),
     [

@@ -32,6 +32,7 @@ def test_the_ranges_of_a_geo_search_cover_its_area_at_the_edges_of_the_map():
     assert inside > 500
 
 
+@pytest.mark.sources
 def test_a_geo_search_reads_only_the_members_near_its_area(monkeypatch):
     client, rows, bounded = Clients().client(), [], members.bounded
     client.call("GEOADD", "map", *[part for n in range(900) for part in (n % 30, n // 30, n)])

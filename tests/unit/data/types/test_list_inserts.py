@@ -28,6 +28,7 @@ def test_list_position_keys_stay_short_and_ordered_after_inserts(pattern: str) -
     assert max(map(len, names)) <= 21
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(("level", "name_bytes_max"), [(9, 256), (10, 256), (10, 14)])
 def test_a_list_with_inserts_behaves_like_a_python_list(
     level: int, name_bytes_max: int, monkeypatch: pytest.MonkeyPatch
@@ -51,6 +52,7 @@ def test_a_list_with_inserts_behaves_like_a_python_list(
         assert redis.call("LRANGE", key, 0, -1) == [value.encode() for value in model]
 
 
+@pytest.mark.sources
 def test_a_list_insert_rewrites_no_other_elements(monkeypatch: pytest.MonkeyPatch) -> None:
     redis = client(cluster_of("none", 1), 1)
     redis.call("RPUSH", "b:l", *range(30))

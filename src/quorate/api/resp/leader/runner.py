@@ -40,6 +40,12 @@ class _LeaderCall(Call):
         self.connection, self.resp3, self.on_pop = connection, connection.resp3, None
         self.command, self.announces, self.library = program.command or (), program.announces, program.library
         self.published: list[tuple[bytes, bytes, bool]] = []
+        self._leader_workspace, self._program = workspace, program
+
+    def twin(self) -> Session:
+        twin = _LeaderCall(self.connection, self._leader_workspace, self.account, self._program)
+        twin.published = self.published
+        return self.copied_to(twin)
 
     def hold(self, size: int) -> None:
         """Charge nothing: a program is small, and never waits."""

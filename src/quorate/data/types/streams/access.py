@@ -42,7 +42,10 @@ async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, St
         try:
             stream = Stream(members, session.now_ms())
             result = function(stream)
-            return await slices.stepped(session, result) if isinstance(result, Generator) else result, stream
+            # `isinstance` with the abstract class is slow, and most results are tuples or numbers.
+            if not isinstance(result, (tuple, int)) and isinstance(result, Generator):
+                return await slices.stepped(session, result), stream
+            return result, stream
         except StorageError as error:
             await paged_reads.fetch_missing(session.store, error)
 
@@ -76,16 +79,18 @@ async def update(session: Session, key: Key, function: Callable[[Stream], Divide
 async def update(session: Session, key: Key, function: Function[T]) -> T: ...
 async def update(session: Session, key: Key, function: Function[T]) -> T:
     """Run `function`, and store its changes atomically."""
-
-    async def body(inside: Session) -> T:
-        result, stream = await _run(inside, key, function)
-        if changes := stream.changes():
-            await elements.change(inside, key, changes)
-            inside.note(key, stream.effects)
-        return result
-
     require_streams(session.database.store, [key])
-    return await atomically(session, [key], body)
+    if session.workspace is not None:
+        return await _update(key, function, session)
+    return await atomically(session, [key], partial(_update, key, function))
+
+
+async def _update(key: Key, function: Function[T], session: Session) -> T:
+    result, stream = await _run(session, key, function)
+    if changes := stream.changes():
+        await elements.change(session, key, changes)
+        session.note(key, stream.effects)
+    return result
 
 
 async def remove_in_steps(session: Session, key: Key, step: Function[tuple[int, bool]]) -> int:

@@ -50,6 +50,7 @@ def test_a_script_that_is_stopped_leaves_no_edit(monkeypatch: pytest.MonkeyPatch
     assert client.call("LLEN", "b:k") == len(pushes)
 
 
+@pytest.mark.sources
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("pattern", ["RPUSH b:k {}", "SADD b:k {}", "HINCRBY b:k {} 1", "ZADD b:k 1 {}"])
 def test_the_work_of_a_command_does_not_grow_with_the_collection(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -147,6 +147,7 @@ def test_an_index_query_does_not_lose_a_key_whose_term_moves_backwards_between_p
     assert ([key.decode() for key in keys], bool(cursor)) == (expected, not remembered_bytes)
 
 
+@pytest.mark.sources
 def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paged_reads, "ONE_VALUE_BYTES_MAX", 10)
     cluster = MembershipCluster(3, options=NodeOptions(page_fanout=2))

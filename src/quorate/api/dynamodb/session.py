@@ -1,0 +1,33 @@
+"""The session of a DynamoDB request. It has a module of its own because only compiled classes can extend `Session`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from quorate.api.http.connection import HttpConnection, ServerState
+from quorate.api.logins import Login
+from quorate.data.session import Session
+
+
+class ClientSession(Session):
+    def __init__(
+        self, server: ServerState, connection: HttpConnection, login: Login, reserve: Callable[[int], None]
+    ) -> None:
+        super().__init__(server.database, login.account)
+        self._server = server
+        self._connection = connection
+        self._login = login
+        self._reserve = reserve
+
+    def twin(self) -> Session:
+        return ClientSession(self._server, self._connection, self._login, self._reserve)
+
+    def renew_rights(self) -> None:
+        self.account = self._server.logins.rights_of(self._login)
+
+    def reserve(self, size: int) -> None:
+        self._reserve(size)
+
+    @property
+    def connected(self) -> bool:
+        return self._connection.transport is not None

@@ -1,0 +1,30 @@
+"""A fork of a session copies each attribute by name, so one that is added later could be forgotten."""
+
+from __future__ import annotations
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from quorate.api.dynamodb.session import ClientSession
+from quorate.api.resp.call import Call
+from quorate.api.resp.leader.runner import _LeaderCall
+from quorate.data.session import Session
+
+pytestmark = pytest.mark.sources
+
+
+@pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (Call, 1), (_LeaderCall, 4), (ClientSession, 4)])
+def test_a_fork_has_all_attributes_of_its_session_except_the_outcome(kind, arguments):
+    session = kind(*[MagicMock() for _ in range(arguments)])
+    names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}
+    for name in names - {"database"}:
+        setattr(session, name, MagicMock())
+    fork = session.fork()
+    assert type(fork) is kind
+    differing = {name for name in names if getattr(fork, name) is not getattr(session, name)}
+    assert differing - {"database"} == {"has_written", "progress"}
+
+
+def _is_default(kind, name):
+    return not name.startswith("__") and isinstance(vars(kind)[name], int | bytes | None)
