@@ -318,6 +318,10 @@ def _row_of(elements: Elements) -> Row:
 
 
 def _writers(old: Paged, gone: list[Element], new: list[Element]) -> tuple[tuple[Actor, int, int], ...]:
+    if len(old.writers) == 1:
+        actor, elements, sums = old.writers[0]
+        if _are_assignments_by(actor, gone) and _are_assignments_by(actor, new):
+            return ((actor, elements - len(gone) + len(new), sums),)
     has_one_writer = len(gone) == 1 == len(new) and gone[0].actor == new[0].actor
     if has_one_writer and (amount_in(gone[0].value) is None) == (amount_in(new[0].value) is None):
         return old.writers
@@ -329,3 +333,7 @@ def _writers(old: Paged, gone: list[Element], new: list[Element]) -> tuple[tuple
             if amount_in(element.value) is not None:
                 count[1] += step
     return tuple([(actor, elements, sums) for actor, (elements, sums) in sorted(counts.items()) if elements])
+
+
+def _are_assignments_by(actor: Actor, elements: list[Element]) -> bool:
+    return all(element.actor == actor and amount_in(element.value) is None for element in elements)

@@ -9,11 +9,10 @@ Every function may raise `PagesMissing`.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from operator import itemgetter
-from typing import Final
+from typing import Final, cast
 
 from xxhash import xxh3_64_intdigest
 
@@ -41,6 +40,18 @@ def ends_page(level: int, row: Row, fanout: int) -> bool:
     return draw % _LEAF_BYTES < _LEAF_BYTES // fanout + len(row[0]) + len(row[1])
 
 
+def _place_of(rows: Rows, key: bytes, low: int, high: int) -> int:
+    """Like `bisect_left`, which compares each key twice. The cast keeps compiled code from unpacking whole rows."""
+    keyed = cast("list[tuple[bytes, ...]]", rows)
+    while low < high:
+        middle = (low + high) >> 1
+        if keyed[middle][0] < key:
+            low = middle + 1
+        else:
+            high = middle
+    return low
+
+
 def summary(pages: PageSet, root: bytes) -> Row:
     """The row that would refer to `root` in a parent: the tree's last key, row count and range of times."""
     return row_of(root, pages.get(root))
@@ -50,7 +61,7 @@ def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
     if not root:
         return None
     rows = _page_of(pages, root, key, 0)
-    at = bisect_left(rows, (key,))
+    at = _place_of(rows, key, 0, len(rows))
     return rows[at] if at < len(rows) and rows[at][0] == key else None
 
 
@@ -66,7 +77,7 @@ def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, 
         below: dict[bytes, list[bytes]] = {}
         for page, rows in zip(wanted, pages.get_all(list(wanted)), strict=True):
             for key in wanted[page]:
-                at = bisect_left(rows, (key,))
+                at = _place_of(rows, key, 0, len(rows))
                 if page[0] != LEAF:
                     below.setdefault(rows[min(at, len(rows) - 1)][1], []).append(key)
                 elif at < len(rows) and rows[at][0] == key:
@@ -80,7 +91,7 @@ def index(pages: PageSet, root: bytes, key: bytes) -> int:
     before, page = 0, root
     while page:
         rows = pages.get(page)
-        at = bisect_left(rows, (key,))
+        at = _place_of(rows, key, 0, len(rows))
         before += at if page[0] == LEAF else count_of(rows[:at])
         page = rows[at][1] if at < len(rows) and page[0] != LEAF else EMPTY
     return before
@@ -226,7 +237,7 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
             if end == last_key or not rows or ends_page(level, rows[-1], fanout):
                 break
             start = end + b"\0"  # The page has lost the row that ended it, so it is joined with the next.
-        places = sorted({bisect_left(rows, (key,)) for key in may_end} - {len(rows)})
+        places = sorted({_place_of(rows, key, 0, len(rows)) for key in may_end} - {len(rows)})
         for row in _split(pages, level, rows, places, fanout):
             above[row[0]] = row
     return above
@@ -271,7 +282,7 @@ def _leaf_splices(rows: Rows, keys: list[bytes], edits: Edits) -> list[Splice]:
     splices: list[Splice] = []
     at = 0
     for key in keys:
-        at, row = bisect_left(rows, (key,), at), edits[key]
+        at, row = _place_of(rows, key, at, len(rows)), edits[key]
         old = rows[at] if at < len(rows) and rows[at][0] == key else None
         if old != row:
             _add_splice(splices, at, at if old is None else at + 1, [] if row is None else [row])
@@ -284,7 +295,7 @@ def _child_splices(
     splices: list[Splice] = []
     begin, last = 0, len(rows) - 1
     while begin < len(keys):
-        at = bisect_left(rows, (keys[begin],), 0, last)
+        at = _place_of(rows, keys[begin], 0, last)
         old, end = rows[at], begin + 1
         while end < len(keys) and (at == last or keys[end] <= old[0]):
             end += 1
@@ -332,7 +343,7 @@ def _row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], afte
 
 
 def _put(rows: Rows, key: bytes, row: Row | None) -> None:
-    at = bisect_left(rows, (key,))
+    at = _place_of(rows, key, 0, len(rows))
     rows[at : at + (at < len(rows) and rows[at][0] == key)] = () if row is None else (row,)
 
 
@@ -350,9 +361,9 @@ def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout
 
 def _page_of(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
     """The rows of the page at this level that contains `key`, or would contain it."""
-    page, wanted = root, (key,)
+    page = root
     while True:
         rows = pages.get(page)
         if page[0] == LEAF - level:
             return rows
-        page = rows[bisect_left(rows, wanted, 0, len(rows) - 1)][1]
+        page = rows[_place_of(rows, key, 0, len(rows) - 1)][1]

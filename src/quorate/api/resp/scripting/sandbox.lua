@@ -110,9 +110,9 @@ local function reply_to(arguments, count)
   if count > FEW_ARGUMENTS then return call_store(resp3, arguments) end
   if garbage("count") > ROOMY_KIB then return call_store(resp3, unpack(arguments, 1, count)) end
   -- With this much free memory, a short reply fits. For a long one, Python makes room itself.
-  local reply = call_directly(resp3, unpack(arguments, 1, count))
+  local reply, now = call_directly(resp3, unpack(arguments, 1, count))
   if #reply > SHORT_BYTES then limit_memory() end
-  return reply
+  return reply, now
 end
 
 local function call(...)
@@ -134,8 +134,8 @@ local function call(...)
   commands_left = commands_left - 1
   if bytes_left < 0 then sent_too_much() end
   if commands_left < 0 or bytes_left < 0 then stop() end
-  local reply = reply_to(arguments, count)
-  check_time()
+  local reply, now = reply_to(arguments, count)
+  if not now or now >= ask_at then check_time() end
   return (replies.value_at(reply, 1))
 end
 

@@ -148,6 +148,7 @@ class LuaSandbox:
             register_eval=False,
             register_builtins=False,
             attribute_filter=_no_attributes,
+            unpack_returned_tuples=True,
             max_memory=_UNLIMITED,
         )
         self._call: Call = _no_command
@@ -333,23 +334,27 @@ class LuaSandbox:
         self._own_end = thread_time() + _STEP_S
         return _STEP_S
 
-    def _on_call(self, resp3: bool, *given: Any) -> bytes:
-        """Run a command for `redis.call`, given its arguments or a table of them. No exception may reach Lua."""
+    def _on_call(self, resp3: bool, *given: Any) -> tuple[bytes, float]:
+        """Run a command for `redis.call`, given its arguments or a table of them. No exception may reach Lua.
+
+        Returns the reply, and the time, which saves Lua another call.
+        """
         began = perf_counter()
         try:
             reply = self._call(list(given if type(given[0]) is bytes else given[0].values()), resp3)
         except Exception as error:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
+        now = perf_counter()
         if self._ask is None:  # Otherwise the command has run on another thread.
-            self._own_end += perf_counter() - began
+            self._own_end += now - began
         self._needs_steps = self._needs_steps or reply is NEEDS_STEPS or len(reply) > self._data_bytes_max
         if len(reply) > self._data_bytes_max:
-            return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB")
+            return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB"), now
         if len(reply) > _SHORT_BYTES:
             if self._ask is not None:
                 self._grow_for(len(reply))
             self._allow(self._state_bytes_max + _ROOM_BYTES)
-        return reply
+        return reply, now
 
     def _convert(self, method: bytes, *arguments: Any) -> Any:
         """Call a method of `Conversion` for `codecs.lua`. No exception may reach Lua."""
