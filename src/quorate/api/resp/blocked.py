@@ -26,6 +26,7 @@ from quorate.api.resp.call import Call
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader import programs
+from quorate.api.resp.leader.messages import Ran
 from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.pops import IN_DOUBT, Pop, taking
 from quorate.api.sockets import keep_alive
@@ -99,7 +100,7 @@ def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: flo
     return Request(take.keys, take_here, timeout_ms, take.kind, (take.target,), replies.null, pop=(take, encode))
 
 
-def _taken_by_command(ran: programs.Ran) -> Taken | None:
+def _taken_by_command(ran: Ran) -> Taken | None:
     """Convert the result of `programs.run_without_blocking`."""
     found = ran.taken()
     return Taken(ran.replies[0], None if found is None else found.requeue) if ran.replies else None

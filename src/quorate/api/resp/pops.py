@@ -335,7 +335,7 @@ async def until_known(
 @contextmanager
 def resolving(call: Call) -> Iterator[Call]:
     """Have `call` ask for an unknown outcome while its client waits: for a few seconds, or longer if it pops."""
-    server = call.connection.server
+    connection, server = call.connection, call.connection.server
     began_ms, wait_ms = server.clock.monotonic_ms(), limits.ISOLATED_MS_MAX
 
     def on_pop() -> None:
@@ -344,9 +344,10 @@ def resolving(call: Call) -> Iterator[Call]:
         call.commit_record_suffices = False
 
     call.resolve_ms, call.on_pop, call.commit_record_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True
-    call.keeps_resolving = lambda: not call.connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
+    call.keeps_resolving = lambda: not connection.hung_up() and server.clock.monotonic_ms() - began_ms < wait_ms
     server.pops_in_flight += 1
     try:
         yield call
     finally:
+        call.on_pop = None  # It refers to the call, and cycles wait for the garbage collector.
         server.pops_in_flight -= 1

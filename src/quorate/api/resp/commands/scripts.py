@@ -192,7 +192,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
         return replies.encode({"running_script": None, "engines": {"LUA": counts}}, call.resp3)
     if action == b"KILL" and not rest:
         return _kill(call)
-    if action == b"RESTORE" and rest and options[1:] in ([], *[[policy] for policy in _POLICIES]):
+    if action == b"RESTORE" and rest and len(options) <= 2 and set(options[1:]).issubset(_POLICIES):
         await _load_libraries(call, _library_sources_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
         await stored.change(call, partial(_without_library, rest[0], _may_be_repeat(call)))

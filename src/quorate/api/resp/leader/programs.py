@@ -8,7 +8,6 @@ events and messages return with its result, and the client's node publishes them
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -16,6 +15,7 @@ import msgspec
 
 from quorate.api.resp.call import Call, DataCommand, handler_of
 from quorate.api.resp.command import Command
+from quorate.api.resp.leader.messages import Program, Ran
 from quorate.base import limits, steps
 from quorate.base.failure import Failure
 from quorate.data import events
@@ -24,11 +24,8 @@ from quorate.data.session import Failed
 from quorate.data.transactions import outbox
 from quorate.data.transactions.outbox import COMMITS, READS, WRITES, Submission
 from quorate.data.transactions.runner import WatchedKeyChanged
-from quorate.data.types.queues import Moved, Popped, Take
-from quorate.data.types.streams.undelivered import Deliveries
+from quorate.data.types.queues import Take
 from quorate.dynamo.versions.record import Context
-from quorate.interface.notifications.protocol import Event
-from quorate.metadata.users import User
 from quorate.values.transactions.protocol import Group
 
 _ARGUMENTS_MAX: Final = 1_024
@@ -40,54 +37,7 @@ class Declined(Exception):
     """No leader has run a program, or ever will. The caller must run it on this node."""
 
 
-class Program(msgspec.Struct, array_like=True, gc=False):
-    """Either a pop, the commands of a `MULTI`, or one command that its connection has checked and counted."""
-
-    take: Take | None = None
-    commands: Sequence[list[bytes]] = ()
-    command: list[bytes] | None = None
-    """With `take`, it only names the events."""
-    watched: Sequence[tuple[Key, Context]] = ()
-    database: int = 0
-    resp3: bool = False
-    user: tuple[str, User, str] | None = None
-    """The name, rights and address of a client that is no admin."""
-    # The remaining fields need feature level 11.
-    may_publish: bool = False
-    """True if every node counts the same subscribers, so that the leader can answer a script's PUBLISH."""
-    announces: bool = False
-    has_former_names: bool = False
-    library: bytes = b""
-    """For FCALL, the id of the code that the client's node has found."""
-    may_wait: bool = False
-
-    def all_commands(self) -> Sequence[list[bytes]]:
-        return [self.command] if self.command else self.commands
-
-
-class Ran(msgspec.Struct, array_like=True, gc=False):
-    """The result of a program."""
-
-    replies: list[bytes] = []
-    popped: Popped | None = None
-    moved: Moved | None = None
-    seen: list[Context] = []
-    """After a pop that has found nothing, the version of each of its keys."""
-    pushed: list[Key] = []
-    is_aborted: bool = False
-    """True if a watched key has changed."""
-    events: list[tuple[Key, list[Event]]] = []
-    published: list[tuple[bytes, bytes, bool]] = []
-    """The channel and message of each PUBLISH, and whether the channel is sharded."""
-    deliveries: bytes = b""
-    """What an XREADGROUP has delivered, as JSON, because MessagePack has no room for its ids."""
-
-    def taken(self) -> Popped | Moved | Deliveries | None:
-        return _decode_deliveries(self.deliveries) if self.deliveries else self.popped or self.moved
-
-
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_deliveries: Final = msgspec.json.Decoder(Deliveries).decode
 _decode_ran: Final = msgspec.msgpack.Decoder(Ran).decode
 
 
@@ -140,9 +90,10 @@ def at_leader(command: Command) -> Command:
 
     async def run_there(call: Call, arguments: list[bytes]) -> bytes:
         call.resolve_ms = _RESOLVE_MS
-        with suppress(Declined):
+        try:
             return await run_command(call, [call.key(arguments[1])], arguments)
-        call.resolve_ms = 0
+        except Declined:
+            call.resolve_ms = 0
         return await run(call, arguments)
 
     return command.handled_by(handler_of(run_there))
@@ -179,8 +130,9 @@ async def _send(
     program.announces, program.has_former_names = server.announces, connection.has_former_names
     if has_script and connection.tracker is not None:  # Only this node can track the keys that a script reads.
         keys = group = ()
+    keeps_resolving = call.keeps_resolving
     if call.on_pop is not None:
-        call.keeps_resolving = partial(_keeps_resolving, call, program, call.keeps_resolving)
+        call.keeps_resolving = partial(_keeps_resolving, call, program, keeps_resolving)
     kind = READS if only_reads else COMMITS if has_script or len(keys) > 1 else WRITES
 
     def submit(resume: outbox.Resume) -> None:
@@ -189,6 +141,7 @@ async def _send(
         sequence.submit(submission)
 
     result = await steps.Wait(submit)
+    call.keeps_resolving = keeps_resolving
     if result is None:
         raise Declined
     if isinstance(result, Failure):

@@ -11,7 +11,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, encoded, execute
 from quorate.api.resp.command import BLOCKING
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.leader.programs import Program, Ran
+from quorate.api.resp.leader.messages import Program, Ran
 from quorate.api.resp.leader.single_requests import GET, PUT, run_request
 from quorate.api.resp.scripting.scripts import MISSING
 from quorate.base import limits

@@ -415,7 +415,8 @@ class Executor:
         elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
             pages = storage.pages.of(key, self._may_wait)
         ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
-        value = RegisterValue(events.next, keys or node.ports.clock, key, base, ttl_ms, pages, fanout)
+        clock = node.ports.clock if keys is None else keys.clock
+        value = RegisterValue(events.next, clock, key, base, ttl_ms, pages, fanout)
         return KeyWrite(key, held, base, value, events)
 
     def _own_actor(self, record: Record | None) -> Actor:

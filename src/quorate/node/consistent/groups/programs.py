@@ -57,11 +57,19 @@ class _Undo:
         write.open_value, write.found, write.opened = self.open_value, None, None
 
 
-class GroupKeys:
-    """The keys as the programs of one batch see them. Implements `values.transactions.protocol.LeaderKeys`.
+class _StoppedClock:
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
 
-    It is also their clock, which stands still.
-    """
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def monotonic_ms(self) -> float:
+        return 0.0
+
+
+class GroupKeys:
+    """The keys as the programs of one batch see them. Implements `values.transactions.protocol.LeaderKeys`."""
 
     def __init__(
         self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None], watched: Container[bytes]
@@ -69,6 +77,8 @@ class GroupKeys:
         """`begin` opens a key, or returns None if the leader cannot use it now. `watched` has storage keys."""
         self._watched = watched
         self._now_ms = now_ms
+        self.clock = _StoppedClock(now_ms)
+        """The keys' clock. If they referred to this object, only the garbage collector could free their pages."""
         self._begin = begin
         self._keys: dict[KeyName, KeyWrite] = {}
         self._undo: list[_Undo] = []
@@ -90,9 +100,6 @@ class GroupKeys:
 
     def wall_ms(self) -> int:
         return self._now_ms
-
-    def monotonic_ms(self) -> float:
-        return 0.0
 
     def changed(self) -> list[KeyWrite]:
         """The keys that the running program has changed."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import gc
 from hashlib import sha1
 
 import pytest
 from hiredis import ReplyError
 
+from quorate.api.resp.call import Call
 from quorate.base.limits import PROGRAM_REPLY_BYTES_MAX
+from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
 from quorate.replica.registers.messages import Accept, Accepted, Prepare
 from quorate.values.requests import ForwardPut
@@ -203,3 +206,19 @@ def test_the_replies_to_a_pipelined_transaction_leave_together():
     client = cluster.client(2)
     client.send(["MULTI"], ["INCR", "b:x"], ["INCR", "c:y"], ["EXEC"])
     assert client.replies() == [b"OK", b"QUEUED", b"QUEUED", [1, 1]] and client.socket_writes() == 1
+
+
+@pytest.mark.extended
+def test_a_script_leaves_neither_its_keys_nor_its_session_to_the_garbage_collector():
+    cluster = busy_cluster()
+    client = cluster.client(2)
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert [client.call("EVAL", MOVE, 1, "b:x", "b:y") for _ in range(3)] == [1, 2, 3]
+        cluster.world.run(120)
+        gc.collect()
+        assert [one for one in gc.garbage if isinstance(one, KeyWrite | Call)] == []
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()

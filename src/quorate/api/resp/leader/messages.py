@@ -1,0 +1,63 @@
+"""A program and its result, as they travel between a client's node and the leader (`programs`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.data.keys import Key
+from quorate.data.types.queues import Moved, Popped, Take
+from quorate.data.types.streams.undelivered import Deliveries
+from quorate.dynamo.versions.record import Context
+from quorate.interface.notifications.protocol import Event
+from quorate.metadata.users import User
+
+_decode_deliveries: Final = msgspec.json.Decoder(Deliveries).decode
+
+
+class Program(msgspec.Struct, array_like=True, gc=False):
+    """Either a pop, the commands of a `MULTI`, or one command that its connection has checked and counted."""
+
+    take: Take | None = None
+    commands: Sequence[list[bytes]] = ()
+    command: list[bytes] | None = None
+    """With `take`, it only names the events."""
+    watched: Sequence[tuple[Key, Context]] = ()
+    database: int = 0
+    resp3: bool = False
+    user: tuple[str, User, str] | None = None
+    """The name, rights and address of a client that is no admin."""
+    # The remaining fields need feature level 11.
+    may_publish: bool = False
+    """True if every node counts the same subscribers, so that the leader can answer a script's PUBLISH."""
+    announces: bool = False
+    has_former_names: bool = False
+    library: bytes = b""
+    """For FCALL, the id of the code that the client's node has found."""
+    may_wait: bool = False
+
+    def all_commands(self) -> Sequence[list[bytes]]:
+        return [self.command] if self.command else self.commands
+
+
+class Ran(msgspec.Struct, array_like=True, gc=False):
+    """The result of a program."""
+
+    replies: list[bytes] = []
+    popped: Popped | None = None
+    moved: Moved | None = None
+    seen: list[Context] = []
+    """After a pop that has found nothing, the version of each of its keys."""
+    pushed: list[Key] = []
+    is_aborted: bool = False
+    """True if a watched key has changed."""
+    events: list[tuple[Key, list[Event]]] = []
+    published: list[tuple[bytes, bytes, bool]] = []
+    """The channel and message of each PUBLISH, and whether the channel is sharded."""
+    deliveries: bytes = b""
+    """What an XREADGROUP has delivered, as JSON, because MessagePack has no room for its ids."""
+
+    def taken(self) -> Popped | Moved | Deliveries | None:
+        return _decode_deliveries(self.deliveries) if self.deliveries else self.popped or self.moved
