@@ -114,7 +114,7 @@ class ChangingCluster:
                 if all(len(report.get("connected_to", [])) >= len(names) - 1 for report in reports):
                     return
             time.sleep(0.1)
-        raise SystemExit("the nodes do not connect with each other")
+        raise SystemExit("the nodes have not all connected to each other in time; check their logs")
 
     def cpu_s(self) -> float:
         return sum(cpu_s(process.pid) for process in self._processes.values())

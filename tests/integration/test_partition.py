@@ -207,7 +207,6 @@ def test_counter_and_set_changes_on_both_sides_of_a_partition_all_survive(
     for key in sets:
         a.command("SADD", key, "base", *[f"old-{n}" for n in links], "disputed")
     eventually("both sides have the sets", lambda: differing_keys(a, sets) == [])
-
     done, unknown = Counter[tuple[str, int]](), Counter[tuple[str, int]]()
 
     def count(n: int) -> None:

@@ -373,15 +373,17 @@ def _check_others(configuration: NodeConfiguration) -> None:
         addresses = getattr(configuration, name)
         for text in addresses:
             parse_address(text, name)
-        if len(set(addresses)) < len(addresses) or len(addresses) > MEMBERS_MAX:
-            raise StartupError(f"{name}: name each node once, and at most {MEMBERS_MAX}")
+        if len(set(addresses)) < len(addresses):
+            raise StartupError(f"{name}: name each node once; an address is listed twice")
+        if len(addresses) > MEMBERS_MAX:
+            raise StartupError(f"{name} lists {len(addresses)} nodes, but a cluster has at most {MEMBERS_MAX}")
     if configuration.new_cluster and (configuration.join or configuration.cluster):
         raise StartupError(
             "--new-cluster creates a cluster, but --join and --cluster refer to an existing one. Use only one of them"
         )
     if configuration.peers and (configuration.join or configuration.new_cluster):
         raise StartupError(
-            "--peers both starts a new cluster and joins a running one: remove "
+            "--peers already creates or joins the cluster, so remove "
             + ("--join" if configuration.join else "--new-cluster")
         )
     if configuration.join and (configuration.partitions or configuration.grace_s):

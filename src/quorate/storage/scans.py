@@ -10,8 +10,8 @@ from quorate.base.limits import COLD_REQUESTS_MAX, SCAN_CHUNK_BYTES, SCAN_CHUNK_
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Engine, Space
 
-_REST_PER_WAIT: Final = 3
-_REST_MS_MAX: Final = 100.0
+_PAUSE_PER_WAIT: Final = 3
+_PAUSE_MS_MAX: Final = 100.0
 _QUEUE_PAUSE_MS: Final = 1.0
 
 
@@ -38,7 +38,7 @@ class Slice:
 
     def rest_ms(self) -> float:
         """The pause after which background work has held up requests for only a quarter of the time."""
-        return min(_REST_PER_WAIT * (self._reads.waited_ms - self._began_ms), _REST_MS_MAX)
+        return min(_PAUSE_PER_WAIT * (self._reads.waited_ms - self._began_ms), _PAUSE_MS_MAX)
 
 
 class ScanQueue:

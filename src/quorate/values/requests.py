@@ -95,4 +95,4 @@ class ForwardPut(PeerRequest, frozen=True, tag=6):
 
     def check(self, checks: Checks) -> None:
         if self.request.changes and not are_possible(self.request.changes):
-            raise PeerError("a peer forwarded invalid changes of elements")
+            raise PeerError("a peer forwarded an invalid update of a collection")

@@ -47,7 +47,7 @@ COMMON_ANSWERS = (
     _problem(400, "The request is malformed; `detail` says how."),
     _problem(401, "A password is configured, and the request has none, or a wrong one."),
     _problem(403, "The user lacks the required right."),
-    _problem(421, "The node is not known by the name in Host."),
+    _problem(421, "The Host header has an unknown name. Use the node's address, or add the name to `http_hosts`."),
     _problem(429, "Too many wrong passwords came from this address.", "Retry-After"),
     _problem(431, "Request line and header fields are too large."),
 )

@@ -45,7 +45,10 @@ IN_SEQUENCE: Final = 100
 ALL_KEYS: Final = b""
 """The name of the only lane of a connection that keeps the order of all commands."""
 _UNKNOWN: Final = b"-UNKNOWN "
-_BEHIND_UNKNOWN: Final = Failure("unavailable", "not done: an earlier command of this pipeline has an unknown outcome")
+_BEHIND_UNKNOWN: Final = Failure(
+    "unavailable",
+    "not done: an earlier command of this pipeline has an unknown outcome. Check that one, and then send this again",
+)
 NO_MEMBERS: Final[frozenset[bytes]] = frozenset()
 
 

@@ -163,7 +163,8 @@ class Coordinator:
         why = "it is not a replica of the key"
         if job.placement.coordinates:
             why = self.parts.read_only_mode.no_growth or HELD_BACK
-        return Failure("unavailable", f"the request was forwarded to a node that cannot serve it: {why}")
+        name = self.peers.names([self.ports.number])[0]
+        return Failure("unavailable", f"the request was forwarded to {name}, which cannot serve it: {why}")
 
     def _put_as_fallback(self, put: Put) -> None:
         refusal = self._refusal_as_fallback(put)

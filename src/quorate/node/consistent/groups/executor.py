@@ -93,7 +93,8 @@ def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, m
 
 
 def lacking_majority(node: NodeContext, missing: list[int]) -> str:
-    return f"a majority of the key's replicas is needed, and cannot be reached: {', '.join(node.peers.names(missing))}"
+    names = ", ".join(node.peers.names(missing))
+    return f"a majority of the key's replicas is needed, and cannot be reached: {names}. Check `quorate status`"
 
 
 def _commit_of(one: WaitingRequest) -> PutRequest | None:
