@@ -13,6 +13,7 @@ mypyc restricts the modules in src/quorate/compiled_modules.txt:
 - Annotate unchecked arguments from users as `object`. Otherwise the compiled code raises its own `TypeError` first.
 - Do not write an endless generator expression, which mypyc turns into a list, or a `NamedTuple` with a field of type
   `object`, which fails on import.
+- Do not wait inside an `except` block. If the coroutine is closed there, the thread's exception state is corrupted.
 - Prefer plain classes on hot paths: their attributes become fields. `isinstance` with a struct's class is slow when the
   answer is no, so test for the usual class.
 """

@@ -53,7 +53,8 @@ async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
         try:
             return reader()
         except StorageError as error:
-            await fetch_missing(store, error)
+            missing = error
+        await fetch_missing(store, missing)
 
 
 async def fetch_missing(store: KeyStore, error: StorageError) -> None:

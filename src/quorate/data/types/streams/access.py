@@ -47,7 +47,8 @@ async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, St
                 return await slices.stepped(session, result), stream
             return result, stream
         except StorageError as error:
-            await paged_reads.fetch_missing(session.store, error)
+            missing = error
+        await paged_reads.fetch_missing(session.store, missing)
 
 
 async def entries(
