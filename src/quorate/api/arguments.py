@@ -27,7 +27,8 @@ _MINUS: Final = 0x2D
 def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
     """Parse an integer between `least` and `most`, inclusive.
 
-    Errors begin with Redis's `wording`, which client libraries match. `beyond` replaces it for a number out of range.
+    Errors begin with Redis's `wording`, which client libraries match. If the number is out of range, they begin with
+    `beyond` instead, if given.
     """
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0

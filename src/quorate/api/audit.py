@@ -21,8 +21,8 @@ from quorate.net.address import without_passwords
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256
-"""How many kinds of events have their own repeat counter. Further kinds share one counter, except that denied requests
-get as many counters again, by user and address."""
+"""The most kinds of events that get their own repeat counter. Further kinds share one counter. Denied requests are an
+exception: they get up to this many extra counters, one for each user and address."""
 VALUE_LENGTH_MAX: Final = 256
 OTHER_USERS: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"

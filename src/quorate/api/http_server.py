@@ -71,7 +71,7 @@ class HttpServer(ServerState, web.Server):
         super().__init__(store, clock, scheduler, password, **options)
         web.Server.__init__(self, self._handle, request_factory=self._request_of)
         self._dynamodb: DynamoDbEndpoint | None = None
-        self._ring_version = -1  # The last ring that was searched for tables.
+        self._ring_version = -1  # The version of the last ring that was searched for DynamoDB tables.
         self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
         self._router = Router(routes)
         self._failures = 0
@@ -144,7 +144,7 @@ class HttpServer(ServerState, web.Server):
         return response
 
     def _log_slow(self, request: web.BaseRequest, duration_ms: float) -> None:
-        """Add a slow request for keys to the slow log, without its body."""
+        """Add a slow request to the slow log, without its body, if it is one that reads or writes keys."""
         target = request.headers.get("X-Amz-Target") or request.raw_path
         if _LOGGED_IF_SLOW.match(f"{request.method} {target}") or "X-Amz-Target" in request.headers:
             address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
@@ -300,11 +300,12 @@ def _check_head_size(request: web.BaseRequest) -> None:
 
 
 async def _send_long(call: Call, response: web.Response, body: bytes, changes: bool) -> web.StreamResponse:
-    """Send a long document like a large value, so that it counts in the clients' memory."""
+    """Send a long JSON document in the same way as a large value, so that it is charged to the clients' memory
+    budget."""
     try:
         return await send(call, response.status, response.headers, body)
     except Problem:
-        if changes:  # The change is done, so a 503, which means "not done", would be false.
+        if changes:  # The change is already done, and a 503 would claim otherwise. Close the connection instead.
             call.connection.give_way()
         raise
 

@@ -1,8 +1,8 @@
 """Checks the credentials of Redis and HTTP clients.
 
 A generated password cannot be guessed, so it is compared immediately. A password that a person chose is hashed slowly,
-off the event loop, one at a time. So is every wrong password, and an unknown user takes as long as a known one. Valid
-credentials are cached as keyed digests, because HTTP clients send them with every request.
+off the event loop, one at a time. Every wrong password is hashed slowly too, and an unknown user takes as long as a
+known one. Valid credentials are cached as keyed digests, because HTTP clients send them with every request.
 
 Guessing is rate-limited: an address may fail `FREE_FAILURES` times, and then once every `FAILURE_MS`. Further logins
 are delayed *before* they are checked, because a guesser would reconnect as soon as a refusal is late. The addresses
@@ -94,8 +94,8 @@ def _run_inline(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
 
 
 class Logins:
-    """Checks the credentials of one node's clients. `password` belongs to the user `default`, who needs none if it is
-    None."""
+    """Checks the credentials of one node's clients. `password` is the password of the user `default`. If it is None,
+    clients need not log in."""
 
     def __init__(
         self, clock: Clock, scheduler: Scheduler, password: str | None, audit: Audit, worker: Worker = _run_inline

@@ -10,6 +10,6 @@ same alone, in a transaction and in a script. A long operation yields to other r
 
 Read `session.py` first. `types/` has the operations, and `transactions/` runs several of them atomically.
 
-From the bottom up, each importing only earlier ones: `workspaces/`, `database`, `session`, `transactions/`,
+Each of these modules imports only those listed before it: `workspaces/`, `database`, `session`, `transactions/`,
 `paged_reads`, `types/`, `typed/`, `indexes`, `tables/`.
 """

@@ -59,7 +59,7 @@ def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
 
 
 class _Build:
-    """A tree under construction. At most one write may adopt it."""
+    """A tree of pages under construction. At most one write may adopt it, that is, make a key point to it."""
 
     def __init__(self, session: Session, builder: Builder, key: Key, there: GetResult) -> None:
         self._session = session
@@ -131,8 +131,8 @@ async def of_members(
     members: list[tuple[bytes, ElementValue]],
     read: GetResult | None = None,
 ) -> Adoption:
-    """Build a tree for `key` from distinct `members`, which may be emptied. If `read` is given, the tree can replace
-    only that version of the key."""
+    """Build a tree for `key` from distinct `members`. The caller's list may be emptied in the process. If `read` is
+    given, the tree can replace only that version of the key."""
     require(session.account, Need.WRITE, key[0])
     build = _Build(session, builder, key, read or await _target(session, key))
     members = await slices.sort_in_steps(session, members)
@@ -161,7 +161,7 @@ class Copy:
         self._roots: list[bytes] = []
 
     async def follow(self, overwrite: bool) -> None:
-        """Copy the source, and then its changes, until few are left. No key is locked during this."""
+        """Copy the source, then repeatedly copy what has changed in it, until few changes remain. Locks no key."""
         session = self._session
         if not overwrite and (await _target(session, self._target)).found:
             return

@@ -77,6 +77,7 @@ async def _holds(inside: Session, condition: Condition) -> bool:
 
 
 def _stored(inside: Session, key: Key) -> GetResult:
-    """Return the key as it was read before the batch, whose own writes have no valid context until they commit."""
+    """Return the key as it was read, without the writes of earlier transactions in the batch. Those writes have no
+    valid context until they commit."""
     assert inside.workspace is not None, "a transaction has a workspace"
     return inside.workspace.reads[key]

@@ -52,11 +52,11 @@ class Database:
         self.long_steps = LongSteps(clock, scheduler)
         self.lines = Lines(store, scheduler)
         self.contended: dict[Key, float] = {}
-        """For each key, when a transaction last had a conflict on it."""
+        """Maps each key to the time of the last transaction conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
-        """For each list of keys, the transactions that wait for their locks and will run as one batch."""
+        """The transactions that are waiting for locks, grouped by their list of keys. Each group runs as one batch."""
         self.waiting_for: dict[Key, Any] = {}
-        """For each key of the transactions in `waiting`, the latest small batch that uses it."""
+        """Maps each key of a waiting transaction to the latest small batch that uses the key."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
 

@@ -66,7 +66,7 @@ class View(NamedTuple):
     after: bytes | None
     limit: int
     text: bytes = b""
-    """Only rows whose name or value contains this text, in any case."""
+    """If set, selects only the rows whose name or value contains this text, ignoring case."""
     reverse: bool = False
     """Hashes and sets have no order, and ignore this."""
 
@@ -147,7 +147,8 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     """Replace the values that the client has `seen`, or create the key if there is no context.
 
     Returns False, and writes nothing, if the key was created, deleted or given another type since. In `conflicts=none`
-    and `lww` buckets, a new value also prevents the write. Elsewhere it stays as a sibling.
+    and `lww` buckets, a value that the client has not seen also prevents the write. In other buckets, that value stays
+    as a sibling.
     """
     session.database.check_value(value)
     found = await session.get_before_write(key)
@@ -219,10 +220,10 @@ async def set_member(
     seen: bytes | None = None,
     exists: bool | None = None,
 ) -> bool:
-    """Set a member of a hash, set or sorted set. A score is given as text, and `exists` is as for
-    `run_if_existence_matches`.
+    """Set a member of a hash, set or sorted set. A score is given as text.
 
-    Returns False if the key is not as expected, or the member no longer has the value that the client has `seen`.
+    Returns False if the key's existence does not match `exists` (see `run_if_existence_matches`), or if the member no
+    longer has the value that the client has `seen`.
     """
     stored: ElementValue = value
     if kind == SORTED_SET:

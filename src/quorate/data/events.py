@@ -23,13 +23,13 @@ DELETED: Final = b"del"
 EXPIRE_EVENT: Final = b"expire"
 PERSIST_EVENT: Final = b"persist"
 REMOVED: Final = b"-"
-"""A put's *effects* are these five, and the prefix of a type whose elements it has written. `REMOVED` is followed by
-the prefix of a type."""
+"""The five constants above are *effects*: what a put did to its key. A put that writes elements has their type's prefix
+as its effect, and a put that removes elements has `REMOVED` followed by that prefix."""
 UNNAMED: Final = (b"unnamed",)
 """The effects of a write that has no event."""
 TRIMMED: Final = b"xtrim"
 CONSUMER_CREATED: Final = b"xgroup-createconsumer"
-"""A command notes these two effects itself, because its puts do not show them. Each is also the name of its event."""
+"""The two effects above cannot be derived from a put, so the command records them. Each is also an event's name."""
 WRITES_MAX: Final = 1_024
 """A command on very many keys announces its writes in parts of this size."""
 
@@ -81,9 +81,9 @@ _EVENT_OF: Final = {
     for name in names.split()
 }
 _FIRST: Final = (b"rename_from", b"srem", b"lpush", b"rpush")
-"""A move between two keys reports these events first."""
+"""When a command moves data between two keys, the key with one of these events is reported first."""
 _REMOVALS: Final = (b"pop", b"rem", b"trim", b"hdel")
-"""Events that contain one of these also precede the `del` of a command that removes all members."""
+"""If a command removes a key's last member, and its event's name contains one of these, that event precedes `del`."""
 
 
 Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
@@ -92,7 +92,8 @@ Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
 
 def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
     """Return what a put has done to its key. It is empty if the put has changed nothing."""
-    if not result.done or bucket_name(request.bucket) != request.bucket:  # Clients do not see a staged epoch.
+    # Writes to a staged epoch are not yet visible to clients.
+    if not result.done or bucket_name(request.bucket) != request.bucket:
         return []
     if not request.changes:
         has_ttl = request.ttl_ms > 0 or request.expiry_ms
@@ -180,9 +181,8 @@ def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
 
 
 def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """Return a command's own events, if it has any: one for a key that it writes, and one for a key that it removes
-    from.
-    """
+    """Return the two events that are specific to a command: the event for a key that it writes, and the event for a key
+    that it removes data from. Both are empty if the command has no specific events."""
     name = command[0].lower() if command else b""
     if name in (b"rename", b"renamenx"):
         return b"rename_to", b"rename_from"

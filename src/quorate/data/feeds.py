@@ -104,7 +104,8 @@ def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
 
 
 def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
-    """The first keys to read, each with True if it has expired. The lists are interleaved, so that all advance."""
+    """Return the first `limit` keys as (key, has expired). Keys are taken from each list in turn, so no list
+    starves."""
     ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
     expired: dict[bytes, bool] = {}
     for _, entry in sorted(ranked, key=lambda pair: (pair[0], pair[1].time_ms)):
@@ -115,7 +116,7 @@ def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]
 async def _read(
     session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool, incomplete: bool
 ) -> tuple[list[KeyChange], int]:
-    """Read the keys in order, and stop when their values fill a page. Also returns how many keys it has passed."""
+    """Read the keys in order, and stop when their values fill a page. Also returns how many keys were consumed."""
     found: list[KeyChange] = []
     size_bytes, largest_bytes, count, passed = 0, 1, FIRST_READS, 0
     while batch := keys[passed : passed + count]:

@@ -1,9 +1,9 @@
 """Deletes all keys of a database, or of all databases, that the user may write. Read-only buckets are spared.
 
-All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Deleting the keys of a
-listing would tear transactions, which can change or create keys in between. So would a list of the buckets: a user's
-rights such as `app*` become wildcards in the ring. Only if the keys are few, and their leader confirms that nothing was
-written since the listing began, does one commit delete them. That is the case of a test suite, and much cheaper.
+All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Listing the keys and
+then deleting them could remove half of a transaction that commits in between. Listing the buckets has the same flaw, so
+the ring change uses wildcards for a user's rights such as `app*`. There is a much cheaper path for a few keys, as in a
+test suite: one commit deletes them if their leader confirms that nothing was written since the listing began.
 
 A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because that change
 needs all members.
@@ -37,17 +37,17 @@ from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
 
 COMMITTED_KEYS_MAX: Final = 100
-"""With more keys, one commit would cost more than a ring change."""
+"""The most keys that a flush deletes in one commit. Beyond this, a ring change is cheaper."""
 DROPPED_KEYS_MIN: Final = 1_000
 """An always-writable bucket is emptied by a ring change once the listing has found this many keys in it."""
 LISTED_PAGES_MAX: Final = 10
-"""After this many pages, one ring change empties all always-writable buckets. The listing would also have to pass
-through those that the flush spares, however large they are."""
+"""Once the key listing exceeds this many pages, one ring change empties all always-writable buckets. Continuing could
+take long, because the listing also scans the buckets that the flush spares."""
 _COUNTED_BUCKETS_MAX: Final = 10_000
 _LISTED_BUCKETS_MAX: Final = 3
-"""Listing more buckets one by one would cost as much as a ring change."""
+"""The most buckets whose keys are listed one bucket at a time. Beyond this, a ring change is as cheap."""
 _COMMIT_ATTEMPTS: Final = 2
-"""The first attempt also fails if this node had not yet received the leader's last entry."""
+"""Allows one retry, because the first attempt fails if this node has not yet received the leader's last log entry."""
 _ABSENT_KEY: Final = BATCH_KEY_PREFIX + b"flush"
 
 
@@ -60,7 +60,7 @@ class Flushed(NamedTuple):
 
 class _Scope(NamedTuple):
     buckets: list[bytes]
-    """Names and wildcards (`metadata.bucket_epochs`)."""
+    """The names of the buckets to empty, and wildcards that match further ones (`metadata.bucket_epochs`)."""
     spared: list[bytes]
     """The exceptions to the wildcards."""
 
@@ -83,7 +83,7 @@ class Flush:
         self._is_listing_needed = (
             bool(self._wildcards) and ALL_BUCKETS not in self._wildcards and cluster.level() < LEVEL_0_12
         )
-        """True if the user's wildcards cannot be part of a ring change, because the upgrade is not finished."""
+        """True if the user's rights have wildcards, which a ring change cannot carry until the upgrade is finished."""
 
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
@@ -121,7 +121,7 @@ class Flush:
         """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""
         session, store = self._session, self._session.database.store
         has_wildcards = any(map(is_wildcard, scope.buckets))
-        # Only a ring change reaches the caches of tables, and of clients that track keys.
+        # Cached table descriptions and client-side caches are invalidated only if the flush is a ring change.
         has_tables = any(bucket.startswith(BUCKET_PREFIX) and self._reaches(bucket) for bucket in self._named)
         if has_tables or store.notifications.interest & TRACKS:
             return None
@@ -167,7 +167,7 @@ class Flush:
         return None
 
     async def _delete_listed(self, scope: _Scope) -> int:
-        """Empty the buckets that remain, by a listing. Returns the number of keys that were deleted one by one."""
+        """List the remaining keys, and empty their buckets. Returns the number of keys deleted one by one."""
         session, deleted, may_drop, page_count = self._session, 0, True, 0
         whole = self._pattern.is_everything and session.account.everything and ALL_BUCKETS in scope.buckets
         seen: Counter[bytes] = Counter()

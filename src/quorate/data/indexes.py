@@ -1,7 +1,7 @@
 """Queries of secondary indexes.
 
-The replicas' entries are only candidates. Each key is read with a quorum, and counts under the term that its value
-has then. So outdated replicas, expired values and open transactions give no false hits.
+The replicas' index entries only suggest candidates. Each candidate key is read with a quorum, and is a hit only if its
+current value matches the query. So outdated replicas, expired values and open transactions give no false hits.
 """
 
 from __future__ import annotations
@@ -140,9 +140,10 @@ class Hit(NamedTuple):
 class Walk:
     """Finds the hits for one page of a query, a few at a time.
 
-    A key is read once it is listed, and counts at the place that its value has then. So a key whose field changes is
-    found exactly once, provided that it stays in the part of the span that the walk has covered. It could escape by
-    moving backwards between two listings, so later listings include the entries that were removed since the first.
+    Each listed key is read, and its current value determines its position in the result. So a key whose indexed field
+    changes is found exactly once, provided that it stays in the part of the range that the walk has covered. A key that
+    moves backwards between two listings could be missed, so later listings also include the index entries that were
+    removed since the first listing.
 
     `slot` and `segment` are as in `EntriesRequest`.
     """
@@ -170,14 +171,14 @@ class Walk:
         """The entries of the latest listing whose keys have not been read yet."""
         self._found: set[bytes] = set()
         self._early_hits: list[Hit] = []
-        """The hits that were found early, and whose positions are still in `rest`."""
+        """Hits that have been read already, but whose positions lie in `rest`. A later step returns them."""
         self._largest_bytes = self._misses = 0
         self.rest: IndexRange | None = span
         """The part of the span that has not been covered yet, or None at its end."""
 
     @property
     def ahead_bytes(self) -> int:
-        """The memory of the values that were read, and belong to later steps."""
+        """The memory taken by the hits that have been read already, but that only a later step will return."""
         return sum([size_of(hit.result) for hit in self._early_hits])
 
     async def step(self, count: int) -> list[Hit]:
@@ -234,7 +235,8 @@ class Walk:
 
 
 async def _page(session: Session, walk: Walk, limit: int, reverse: bool) -> tuple[list[Hit], IndexRange | None]:
-    """Up to `limit` hits, and the rest of the span. Any number of entries may be outdated, so time is limited too."""
+    """Return up to `limit` hits, and the range that remains. There is also a time limit, because the walk may have to
+    skip any number of outdated index entries."""
     clock, span = session.database.clock, walk.rest
     assert span is not None, "the walk has not begun"
     hits: list[Hit] = []
@@ -246,7 +248,7 @@ async def _page(session: Session, walk: Walk, limit: int, reverse: bool) -> tupl
             except Failed as error:
                 if error.failure.kind != "unavailable" or walk.rest is span:
                     raise
-                break  # The page is complete so far, and the next one starts a new walk.
+                break  # Return the hits so far. The request for the next page starts a new walk.
             hits, size = hits + found, sum(map(_size_of_hit, found))
             held_bytes += size
             session.hold(size)

@@ -1,4 +1,4 @@
-"""Orders the transactions of one node, so that those on the same key do not make each other repeat.
+"""Orders the transactions of one node, so that those on the same key do not force each other to retry.
 
 These locks only save work. Correctness comes from the conditional writes of `data.transactions.attempts`.
 """

@@ -42,7 +42,8 @@ class KeyPattern:
         elif b":" in literal:
             self.bucket, self.prefix = split_name(literal[:KEY_BYTES_MAX])
             if literal.startswith(_DEFAULT_PREFIX):
-                self.prefix = b""  # Some names begin with `default:` although their keys do not.
+                # Key names in the default bucket can start with `default:`, which is not stored in the key.
+                self.prefix = b""
 
     def buckets(self, rights: list[bytes]) -> list[bytes] | None:
         """Return the sorted buckets that can have matching keys, or None if the user's rights have wildcards."""

@@ -54,8 +54,8 @@ def require_field_ttls(store: KeyStore, key: Key) -> None:
 def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None) -> int:
     """Return the condition that a put's context implies.
 
-    A `conflicts=none` bucket has no siblings in which to keep a value that the writer has not seen, so such a put must
-    fail.
+    A `conflicts=none` bucket has no siblings in which to keep a value that the writer has not seen, so there the put
+    succeeds only if the key is unchanged since the context was read.
     """
     if context is None or not store.bucket_properties(bucket).serialised:
         return ALWAYS

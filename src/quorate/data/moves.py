@@ -56,8 +56,8 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
 async def with_lock(session: Session, key: Key, body: Callable[[Session], Operation[T]], ends_ms: float) -> T:
     """Lock `key`, and run `body`, which reads and then writes it. Waits for the lock until about `ends_ms`.
 
-    If the lock has expired, the write fails. The lock needs no majority and no other region, so the write must be one
-    that merges.
+    If the lock has expired, the write fails. The lock is granted without a majority or other regions, so it cannot
+    exclude every writer. The write must therefore be able to merge with concurrent writes.
     """
     session.lock_token = token = _new_token(session)
     try:
@@ -142,7 +142,7 @@ async def _wait_for_other_regions(session: Session, patience_ms: int = 0) -> Non
     """Wait until other regions have stored the target. Otherwise the removal could reach a region first, and an outage
     would lose the value.
 
-    It retries for `patience_ms`. Pages that have arrived stay, so each attempt gets further.
+    It retries for `patience_ms`. A region keeps the pages that it has received, so each attempt makes progress.
     """
     session.progress = _COPIED_NOT_REMOVED
     if session.moved is None:

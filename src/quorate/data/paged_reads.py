@@ -91,7 +91,7 @@ async def in_parts(
         if begin > span.start:
             await session.pause()
         part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
-        if len(span) > step:  # A single part is already bounded by its reader.
+        if len(span) > step:  # `read` itself limits the size of a single part.
             size_bytes += size_of(part)
         if size_bytes > COLLECTION_READ_BYTES_MAX:
             raise CallerError(TOO_MUCH)

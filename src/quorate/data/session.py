@@ -92,10 +92,11 @@ class Session:
         self.client = 0
         """The id of the Redis client, or 0."""
         self.announces = True
-        """False if the session only commits writes that other sessions have noted."""
+        """False if this session publishes no keyspace events, because other sessions have recorded its writes."""
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
-        """The copies of the keys inside a transaction, where it is also the `store`. None outside."""
+        """Inside a transaction, the workspace with its copies of the keys. It then also serves as `store`. None
+        outside."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _NEVER
@@ -111,7 +112,8 @@ class Session:
         self.commit_record_suffices = False
         """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
         self.locked_source: tuple[Key, VersionVector] | None = None
-        """The source key of a move, and the writes that a read of it must include."""
+        """For a move: the source key, and its version when it was locked. A read of that key must be at least as
+        recent."""
         self.lock_token = 0
         """The token of the lock that this session's writes require, or 0."""
         self.moved: tuple[Key, MovedCopy] | None = None
@@ -119,7 +121,8 @@ class Session:
         self.read_before_write: GetResult | None = None
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self.pushed: dict[Key, None] = {}
-        """The keys with blocked pops that this command has added to. Its forks share this."""
+        """The keys that this command has pushed to while clients were blocked on them. Shared with the session's
+        forks."""
         self._writes: list[events.Write] = []
         """The committed writes that are not announced yet. Forks share the list."""
         self._options = options
@@ -278,7 +281,7 @@ class Session:
             await self._note_put(request, result)
         elif self.workspace is not None:  # A client may begin to track the key before the commit.
             self.note((request.bucket, request.key), events.UNNAMED)
-        # A put with a condition commits a transaction, which must not wait while it holds its locks.
+        # Let blocked clients pop, except after a conditional put: that commits a transaction, and still holds locks.
         if request.changes and not request.condition and self._feeds_waiters(request):
             self.pushed[request.bucket, request.key] = None
             if self.workspace is None:
@@ -303,7 +306,8 @@ class Session:
         return is_awaited and any(map(adds_data, request.changes))
 
     async def await_waiters(self) -> None:
-        """Wait briefly until blocked clients have popped from the `pushed` keys, as they have when Redis replies."""
+        """Wait briefly for blocked clients to pop from the `pushed` keys. Redis serves them before the next command
+        too."""
         keys = list(self.pushed)
         self.pushed.clear()
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
@@ -356,7 +360,8 @@ class Session:
     async def _when_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
-        """Retry a request while replicas are catching up, its collection is being prepared, or a script holds it."""
+        """Retry a request while replicas are catching up, its collection is being prepared, or a script holds its
+        key."""
         clock = self.database.clock
         began_ms = clock.monotonic_ms()
         while isinstance(answer, Failure) and self.connected:

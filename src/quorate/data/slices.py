@@ -31,8 +31,8 @@ async def stepped(session: Session, work: Divided[T]) -> T:
 async def convert_slices(
     session: Session, items: list[T], convert: Callable[[list[T]], U], step: int = ITEMS_PER_STEP
 ) -> list[U]:
-    """Apply `convert` to each slice, and return the results. A long list is emptied as it goes, since freeing items is
-    slow too."""
+    """Apply `convert` to each slice, and return the results. If `items` is long, it is emptied slice by slice, because
+    freeing all items at once would be slow too."""
     if len(items) <= step:
         return [convert(items)]
     parts = []
@@ -64,6 +64,6 @@ async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_
 
 
 async def sort_in_steps(session: Session, items: list[Any]) -> list[Any]:
-    """Sort `items` in steps. A long list is emptied."""
+    """Return `items` sorted, with pauses between the steps. If the input list is long, it is emptied in the process."""
     runs = await convert_slices(session, items, sorted)
     return runs[0] if len(runs) == 1 else await collected(session, heapq.merge(*runs))

@@ -18,7 +18,7 @@ from quorate.values.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 _UNDECIDED_MS: Final = 20
-"""The pause after a wake-up that showed no new version. The replica may hold a write that is not decided yet."""
+"""The delay before another attempt, if a wake-up found no new version. The replica may hold a still undecided write."""
 _TIMER_STEP_MS: Final = 10_000
 
 
@@ -46,7 +46,8 @@ class Timer:
 
 class Waiter(Protocol):
     since_ms: int
-    """The Unix time at which the client began to wait. Zero for one that only reads, and competes with no other."""
+    """The Unix time at which the client began to wait. It is 0 for a client that only reads, and so takes nothing
+    away."""
 
     def serve(self, line: Line) -> None:
         """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
@@ -61,7 +62,8 @@ class Lines:
         self.open: dict[tuple[Key, Hashable], Line] = {}
 
     def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
-        """Add `waiter` to the line of those that want the same from `key`. The version `seen` had nothing for it."""
+        """Add `waiter` to the line of clients that want the same thing from `key`. It found nothing in version
+        `seen`."""
         line = self.open.get((key, wanted))
         if line is None:
             line = self.open[key, wanted] = Line(self, key, wanted, seen)
@@ -88,7 +90,7 @@ class Line:
         first = next(iter(self._waiters), None)
         last = next(reversed(self._waiters), None)
         self._waiters[waiter] = None
-        # This client arrived earlier, but its first attempt took longer.
+        # Keep the order of arrival: this client may have arrived earlier, and been slower in its first attempt.
         if last is not None and waiter.since_ms < last.since_ms:
             self._waiters = dict.fromkeys(sorted(self._waiters, key=lambda one: one.since_ms))
         if next(iter(self._waiters)) is not first and not self._is_serving:

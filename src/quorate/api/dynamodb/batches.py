@@ -175,7 +175,7 @@ async def batch_write_item(call: Call, request: Document) -> Document:
     checked = [await _checked_entry(call, _table_name(label, quoted), entry) for label, entry in entries]
     if len({write.key for write in checked}) < len(checked):
         raise invalid(DUPLICATES)
-    # Unprocessed items are retried, which a read-only table would refuse forever.
+    # Fail now if a table is read-only. Clients would retry its items forever if they were returned as unprocessed.
     require_writable(call.session.store, [write.key for write in checked])
     meter = CapacityMeter(request)
     results = await try_each(

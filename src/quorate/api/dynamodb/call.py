@@ -25,13 +25,14 @@ POSITIVE: Final = Shape(int, 1)
 NAME: Final = Shape(str, 3, 255, is_name=True)
 TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
 ITEM_TABLE_NAME: Final = replace(TABLE_NAME, name_check="first")
-"""The table name in requests for items. Except in updates and transactions, DynamoDB reports only its first error."""
+"""The shape of the table name in item requests. DynamoDB reports only the first rule that such a name breaks, except in
+updates and transactions."""
 ATTRIBUTES: Final = Shape(dict)
 """An item, a key or a value. `data.tables.values` validates its content."""
 
 
 class ReadResult(Document):
-    """The reply to PartiQL statements that have only read. The operation's name does not show that."""
+    """Marks the reply to read-only PartiQL statements, since the operation's name does not tell reads from writes."""
 
 
 class Call(NamedTuple):

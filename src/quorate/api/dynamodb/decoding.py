@@ -1,7 +1,7 @@
 """Turns the body of a request, which may be compressed, into a checked document, within bounds on time and memory.
 
-A large body is measured first, and its decoded form counts in the clients' memory. If it has many values, it is decoded
-part by part, and its items are checked in steps. Other requests run in between.
+A large body is measured first, and its decoded form is charged to the clients' memory budget. If it has many values, it
+is decoded part by part, and its items are checked in steps. Other requests run in between.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ class Endpoint:
     async def answer(
         self, connection: HttpConnection, request: web.BaseRequest, request_id: str, login: Login | None
     ) -> web.StreamResponse:
-        """Answer a request that aiohttp has parsed. `login` is the user of a page that has logged in without signing.
+        """Answer a request that aiohttp has parsed. `login` is set for the dashboard, which does not sign requests.
 
         The caller then releases the memory that the connection has reserved.
         """
@@ -101,7 +101,8 @@ class Endpoint:
         return web.Response(status=status, body=body, headers=_response_headers(request_id, body))
 
     async def _reply_to(self, call: http.Call, caller: _Caller) -> tuple[int, bytes]:
-        """The status and body of the reply. Returning frees the request and decoded reply before the client reads."""
+        """Return the status and body of the reply. This is a separate function so that the request and the reply's
+        document are freed before the body is sent."""
         connection, headers = call.connection, call.request.headers
         body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
         caller = caller._replace(login=call.login)
@@ -183,7 +184,7 @@ class Endpoint:
         return self._retries.run_once(login.account.name, headers, body, run)
 
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
-        """Encode a reply, and count it in the clients' memory instead of the request.
+        """Encode a reply, release the request's memory, and reserve memory for the reply.
 
         If there is no room, a read is throttled. A write may already be done, so its connection is closed instead.
         """

@@ -204,7 +204,7 @@ async def filter_and_project(
     """Filter and project the items of a page, and add their capacity to `meter`."""
     consistent = request.get("ConsistentRead", False)
     meter.read(table, page.size, consistent, index)
-    # A local index fetches from the table what it does not project.
+    # A query of a local index fetches attributes that the index does not project from the table.
     fetches = index is not None and index.local and (request.get("Select") == "ALL_ATTRIBUTES" or clauses.projection)
     items: list[Item] = []
 

@@ -1,4 +1,4 @@
-"""Applies a write once although its client repeats it.
+"""Applies a write only once, even if its client retries it.
 
 AWS's clients repeat a request after a 500 or a lost reply, always with the same `amz-sdk-invocation-id`. A node caches
 the replies to recent writes, and answers a later attempt from that cache. Updates that must not run twice also store
@@ -84,7 +84,7 @@ class Retries:
         self._running[key] = entry
         reply = await run(attempt)
         del self._running[key]
-        # An update that may be done and has no completion record must not run again, so its retries get the same 500.
+        # An update with an unknown outcome and no completion record must not run again, so retries get the same 500.
         is_in_doubt = reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
         if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
             entry.reply = reply

@@ -24,7 +24,8 @@ _SHOWN_ELEMENTS_MAX: Final = 9
 _NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
 ARNS: Final = "ARNs"
-"""`checked_request` adds this member if a request asks for its capacity: the ARNs that it has used, by table name."""
+"""A member that `checked_request` adds if a request asks for consumed capacity. It maps table names to the ARNs that
+the request used for them."""
 
 
 class Shape(msgspec.Struct, frozen=True):

@@ -159,7 +159,7 @@ async def _select(call: Call, request: Document, statement: Statement) -> Docume
 
 
 def _remaining_queries(parts: list[statement_keys.Query], start: bytes, reverse: bool) -> list[statement_keys.Query]:
-    """The queries that are left after the item at the place `start`."""
+    """Return the queries that remain after the item whose sort position is `start`."""
     for at, part in enumerate(parts):
         if part.places.contains(start):
             return [part._replace(places=part.places.after(start, reverse)), *parts[at + 1 :]]
@@ -218,7 +218,8 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
     consumed: list[Document] = []
     for at, result in zip(singles, await batches.try_each(call, list(singles), run), strict=True):
         if isinstance(result, Failed) and not is_read and call.attempt is not None and call.attempt.is_retry:
-            # An earlier attempt may have applied the statement. An `Error` would make the client send it as a new one.
+            # An earlier attempt may have applied the statement. After an `Error`, the client would run it a second
+            # time.
             raise Failed(Failure("unknown", result.failure.message))
         if isinstance(result, Exception):
             responses[at]["Error"] = _batch_error(result)

@@ -82,7 +82,7 @@ async def list_streams(call: Call, request: Document) -> Document:
 async def _with_stream(
     call: Call, arn: str, read: Callable[[_LocatedStream], sessions.Operation[Document]]
 ) -> Document:
-    """Find a stream and read it. If its table is dropped in between, the stream has moved, so read it again."""
+    """Find a stream and read it. Retry if its table is deleted during the read, because that moves the stream."""
     match, node = _STREAM_ARN.fullmatch(arn), call.catalog.node
     if match is None:
         raise invalid("Invalid StreamArn")

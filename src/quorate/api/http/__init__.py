@@ -5,5 +5,5 @@
 limits what one client can use. Every error is a `problems.Problem`.
 This package reaches the node only through `Store`.
 
-From the bottom up, each importing only earlier ones: `connection`, `call`, `handlers/`, `routes`.
+Each of these modules imports only those listed before it: `connection`, `call`, `handlers/`, `routes`.
 """

@@ -81,7 +81,7 @@ def _too_large(bytes_max: int, what: str) -> Problem:
 
 
 async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
-    """Respond with `body`. A large one counts in the clients' memory, and is sent in pieces as the client reads it."""
+    """Respond with `body`. A large body is charged to the clients' memory budget, and sent in pieces."""
     if len(body) <= HTTP_PIECE_BYTES or call.request.method == "HEAD":
         return web.Response(status=status, headers=headers, body=body)
     call.hold(len(body))
@@ -89,7 +89,7 @@ async def send(call: Call, status: int, headers: CIMultiDict[str], body: bytes) 
 
 
 async def send_in_pieces(call: Call, status: int, headers: CIMultiDict[str], body: bytes) -> web.StreamResponse:
-    """Send a large body as fast as the client reads it. The caller must have counted it in the clients' memory."""
+    """Send a large body as fast as the client reads it. The caller must have reserved its memory."""
     response = web.StreamResponse(status=status, headers=headers)
     response.content_length = len(body)
     response.headers["Quorate-Request-Id"] = call.request_id

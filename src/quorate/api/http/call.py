@@ -99,8 +99,8 @@ class Call:
         return result
 
     def hold(self, size: int) -> None:
-        """Count `size` more bytes in the clients' memory until the request ends. Raises `Problem` if there is no
-        room."""
+        """Charge `size` more bytes to the clients' memory budget until the request ends. Raises `Problem` if the budget
+        is exhausted."""
         if not self.connection.hold(size):
             raise overloaded(NO_ROOM, NO_ROOM_RETRY_MS)
 

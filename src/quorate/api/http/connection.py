@@ -83,10 +83,11 @@ class HttpConnection(web.RequestHandler):
         """The head of the request in `_unhandled_bytes`, while its body is arriving."""
         self._is_answering = self._is_closing = False
         self._has_had_request = False
-        """True once aiohttp has had a request. Before that, its task may not have started, and so has no `_waiter`."""
+        """True once aiohttp has parsed a request. Before that, its task may not have started, and so has no
+        `_waiter`."""
         self._request_bytes = self._unsent_bytes = 0
-        """The bytes that count in the clients' memory: those of the running request, and those of an unsent direct
-        response."""
+        """The bytes charged to the clients' memory budget for the running request, and for a direct response that has
+        not been sent yet."""
 
     # Called by the event loop.
 
@@ -321,9 +322,10 @@ class DynamoDbEndpoint(Protocol):
 
 
 class ServerState:
-    """The state that all connections and handlers of a node share. `server.HttpServer` adds the handling of requests.
+    """The state that all connections and handlers of a node share. `HttpServer` adds the handling of requests.
 
-    `addresses` and `names` are as for `Guard`. Without `logins`, clients need `password`, unless that is None too.
+    `addresses` and `names` are as for `Guard`. If `logins` is None, clients authenticate with `password`. If both are
+    None, they need no password.
     """
 
     def __init__(

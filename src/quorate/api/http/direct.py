@@ -20,9 +20,8 @@ from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
 BODY_BYTES_MAX: Final = 12 * KIB
-"""The largest body that is handled directly. With the limit on the head, it is no more than any client may send as a
-head.
-"""
+"""The largest body that is handled directly. Together with `HEAD_BYTES_MAX`, it stays within the memory that any client
+may use for a request's head."""
 
 _LINE: Final = "POST / HTTP/1.1\r\n"
 _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))
@@ -42,7 +41,7 @@ class Head(NamedTuple):
 
 
 def head_of(data: bytes) -> Head | None:
-    """Parse the head at the beginning of `data`. Returns None if the request is one for aiohttp."""
+    """Parse the head at the beginning of `data`. Returns None if aiohttp must handle the request."""
     match = _HEAD.match(data, 0, HEAD_BYTES_MAX)
     if match is None:
         return None

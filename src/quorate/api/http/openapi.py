@@ -38,8 +38,8 @@ _REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"},
 def openapi_document(
     routes: tuple[Route, ...], common: tuple[Answer, ...], common_of_changes: tuple[Answer, ...]
 ) -> Document:
-    """The OpenAPI document for `routes`. `common` are the responses that any route can give, and `common_of_changes`
-    those that any route but a GET can."""
+    """Build the OpenAPI document for `routes`. `common` are the responses that any route can give, and
+    `common_of_changes` are the further responses of all routes except GETs."""
     schemas, components = _schemas(routes)
     paths: dict[str, Document] = {}
     for route in routes:

@@ -116,7 +116,8 @@ def _route(
     *parameters: p.Parameter,
     body: Body | None = None,
 ) -> Route:
-    """A route that uses the store. Its `answers` get the failures of the store, and those of reading a `body`."""
+    """Declare a route that uses the store. Adds the error responses of the store to `answers`, and if the route has a
+    `body`, those for an invalid body."""
     if body is not None:
         answers += (_TOO_LARGE, _ENCODED if body.document is None else _NO_DOCUMENT)
     return Route(

@@ -6,6 +6,6 @@ command passes a check of rights, and no client can hold unbounded memory or sta
 Read `connection` first, then `pipeline` for the ordering and `call` for the link to the data layer. `commands/` has the
 handlers, and `server` assembles the parts.
 
-From the bottom up, each importing only earlier ones: `scripting/`, `listener`, `connection`, `call`, `commands/`,
+Each of these modules imports only those listed before it: `scripting/`, `listener`, `connection`, `call`, `commands/`,
 `server`.
 """

@@ -5,8 +5,8 @@ all keys. They run after the transaction, or before it if it depends on them. If
 EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order, each as a
 separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they fail.
 
-To interleave the replies, the connection replays the batch with an EXEC in place of each command of the transaction.
-That EXEC takes its reply from `RespConnection.prepared`.
+To send all replies in order, the connection replays the batch, with a placeholder EXEC for each command that ran in the
+transaction. Each placeholder takes that command's reply from `RespConnection.prepared`.
 """
 
 from __future__ import annotations
@@ -189,7 +189,7 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
         if use := _use_of(command, keys, len(patterns), transactional):
             # Equal uses share one object, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
-    # Other nodes may already have transactions in such a bucket (`require_lasting_kind`).
+    # While a bucket changes to `conflicts=none`, other nodes may already run transactions in it.
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
     return None if is_changing else uses
 
@@ -217,7 +217,7 @@ def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[byt
 
 
 def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _KeyUsage | None:
-    """Return how a command uses `conflicts=none` buckets, if it does. `keys` ends with `patterns` patterns of SORT."""
+    """Return how a command uses `conflicts=none` buckets, or None. The last `patterns` keys are SORT patterns."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
     if command.name in _PUBLISH_COMMANDS or command.name in _SCRIPT_COMMANDS:
         return _KeyUsage(command.name, [], False, False)
@@ -274,7 +274,7 @@ def _count_before_transaction(
                 raise CallerError(_IN_THE_MIDDLE.format(use.name))
             first = place + 1
         elif not first and not watched and use.name in _SCRIPT_COMMANDS and place < transaction.places[0]:
-            first = place + 1  # The transaction may call the script that it loads.
+            first = place + 1  # This command must run first, because the transaction may call the script that it loads.
     return first
 
 
@@ -308,7 +308,7 @@ class _Batch:
         return await slices.stepped(call, self._assemble_reply(call.connection, places))
 
     def _assemble_reply(self, connection: RespConnection, places: range) -> Divided[bytes]:
-        """Return the whole reply if all commands were in the transaction, or else have the connection run the rest."""
+        """Return EXEC's whole reply if all commands were in the transaction. Otherwise queue the rest for replay."""
         is_complete = len(self._replies) == len(places)
         known: list[bytes] = []
         again: list[list[bytes]] = []
@@ -366,12 +366,13 @@ class _Batch:
         places, keys, table = self._transaction.places, list(self._transaction.keys), call.connection.server.commands
         commands = [self._commands[place] for place in places]
         kinds = [table.all[arguments[0].upper()] for arguments in commands]
-        if any(one.name.startswith("fcall") for one in kinds):  # The leader's copy of a library may be older.
+        # The leader's cached copy of a function library may be outdated.
+        if any(one.name.startswith("fcall") for one in kinds):
             raise Declined
         only_reads = not any("write" in one.flags for one in kinds)
         bodies = await programs.run_commands(call, keys, commands, self._watched, only_reads)
         for one, arguments in zip(kinds, commands, strict=True):
-            if one.name in ("eval", "eval_ro"):  # The client may call it by its digest next.
+            if one.name in ("eval", "eval_ro"):  # Cache the script here too, since an EVALSHA may follow.
                 call.connection.server.scripts.receive(arguments[1])
         for place, body in zip(places, bodies, strict=True):
             self._store_reply(call, place, body)

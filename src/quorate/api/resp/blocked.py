@@ -1,4 +1,5 @@
-"""Runs a blocking command: it tries once, and then waits in a line for each of its keys (`data.waiting`).
+"""Runs a blocking command: it tries once, and then waits in a queue, called a line, for each of its keys
+(`data.waiting`).
 
 A pop's first attempt may wait briefly at the leader (`node.consistent.groups.waiting_pops`).
 
@@ -44,7 +45,8 @@ from quorate.dynamo.versions.record_types import Context
 _ENDED: Final = Failure("caller", "the client has disconnected")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 _YIELD_MS: Final = 50
-"""How long a client waits to reach the front of an earlier key's line. Older clients may empty that key first."""
+"""How long a client that was woken for one key waits for its turn on a key that it listed earlier, and so prefers.
+Clients ahead of it may empty that key first."""
 _LINES_PER_STEP: Final = 256
 """A client with more keys than this joins and leaves their lines over several iterations of the event loop."""
 _BACKLOG: Final = replies.error(
@@ -134,7 +136,8 @@ class BlockedClient:
         """The attempt in flight, until its elements are delivered or requeued."""
         self._waited = False
         self._preferred: Key | None = None
-        """An earlier key that had elements when a later one was served. The client waits for it, but only once."""
+        """A key that the client listed before the one that woke it, and that has elements too. The client waits for its
+        turn on this key, but only once."""
         self._yields_until_ms = 0.0
         self._timed_out = False
         self._failing_since_ms: float | None = None
@@ -153,7 +156,7 @@ class BlockedClient:
         connection = self._connection
         if self._pop is not None or self._call.pending not in connection.blocked:
             return
-        # Pop only if this reply is next, or the element could wait in memory behind a blocked command.
+        # Pop only if this command is the next to reply. Otherwise the element could be stuck behind a blocked command.
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
         ready = ready and not self._server.is_stopping
         if (self._waited or not ready) and not self._may_take():
@@ -180,7 +183,7 @@ class BlockedClient:
         self._advance_later(0)
 
     def hand_over(self) -> None:
-        """Deliver the popped elements, or requeue them. Called when this reply is next, or the connection is lost."""
+        """Deliver the popped elements, or requeue them. Called when it is this reply's turn, or on a disconnect."""
         reply, self._reply = self._reply, b""
         if not reply:
             if not self._connection.open:
@@ -199,7 +202,7 @@ class BlockedClient:
         if not self._refusal and connection.hung_up():
             self._refusal = self._null
         if not self._refusal and self._waited and connection.backlogged:
-            self._refusal = _BACKLOG  # A disconnect could be hidden behind the unread commands.
+            self._refusal = _BACKLOG  # With the input buffer full, a disconnect would go unnoticed.
         return not self._refusal
 
     def _may_take(self) -> bool:
@@ -229,7 +232,8 @@ class BlockedClient:
         self._pop.start(partial(self._take, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
-        """Periodic checks stay here, where they only read. So does a later key, which must yield to earlier ones."""
+        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic checks run here, because they
+        usually only read. So do pops from any key but the first, because they must check the earlier keys."""
         request, is_check = self._request, bool(self._serving) and not self._serving[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
             raise Declined
@@ -258,7 +262,8 @@ class BlockedClient:
         assert workspace is not None, "this is the body of a transaction"
         taken = await self._request.take(call, keys, self._waited)
         for key in keys if call.pushed else ():
-            call.pushed.pop(key, None)  # XREADGROUP and a rotation write their own key, and must not await themselves.
+            # XREADGROUP and a list rotation write the key that they block on. The client must not wait for itself.
+            call.pushed.pop(key, None)
         if taken is None:
             self._seen = {key: workspace.reads[key].context for key in keys}
         elif not self._may_take():
@@ -337,7 +342,8 @@ class BlockedClient:
         self._proceed()
 
     def _proceed(self) -> None:
-        """Continue, in the next iteration if there are many keys. Attempts on local keys never yield."""
+        """Call `advance`. With many keys, defer it to the next iteration, because attempts on local keys never
+        yield."""
         if len(self._request.keys) <= _LINES_PER_STEP:
             self.advance()
         elif not self._step_is_due:
@@ -351,7 +357,7 @@ class BlockedClient:
         self.advance()
 
     def _join_some(self) -> None:
-        """Join the next few lines. Joining late misses no write, because a watch starts from the version read."""
+        """Join the lines of the next few keys. No write is missed, because each watch starts from the version read."""
         wanted = self if self._request.wanted is None else self._request.wanted
         for _ in range(min(len(self._joining), _LINES_PER_STEP)):
             key, seen = self._joining.popleft()
@@ -421,7 +427,7 @@ class BlockedClient:
 
 
 async def pause_among_keys(call: Call, place: int) -> None:
-    """Yield to other requests every so many keys. Reads inside a transaction never wait, so they would not yield."""
+    """Yield to other requests after each batch of keys. Reads inside a transaction never yield by themselves."""
     if place and not place % limits.FAN_OUT_REQUESTS_MAX:
         await call.pause()
 

@@ -31,16 +31,16 @@ class Call(Session):
     """The session of one command. Creating it reserves the command's place among the replies."""
 
     scanned_min = 0
-    """How many keys a page of SCAN should have, whatever its COUNT says."""
+    """The minimum number of keys that a SCAN page should return, regardless of its COUNT."""
     selected: int | None = None
     """The database that the script of this command has selected, or None outside scripts."""
     taken: list[Popped | Moved | Deliveries] | None = None
     """At a leader, collects what a single pop has taken, so that the client's node can requeue it."""
     library = b""
-    """At a leader, the id of the code that the client's node has found for an FCALL."""
+    """Set at a leader for an FCALL: the id of the library's code, as the client's node looked it up."""
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
-        """`pending` is the command's place, if it has one already."""
+        """`pending` is the command's slot in the reply queue, if it has one already."""
         super().__init__(connection.server.database, connection.account)
         self.store = connection.store
         self.connection, self.client = connection, connection.number
@@ -105,12 +105,12 @@ def handler_of(run: DataCommand) -> Handler:
 
 
 def session_for(pending: PendingReply) -> Session:
-    """Return a session without a check of rights, for a command that has passed that check already."""
+    """Return a session with all rights, for a command whose rights have been checked already."""
     return Session(cast(RespConnection, pending.connection).server.database)
 
 
 def announce_put(pending: PendingReply, request: PutRequest, result: PutResult | Failure) -> None:
-    """Announce a write that has no session."""
+    """Publish the keyspace events of a fast-path write, which has no session to do so."""
     connection = cast(RespConnection, pending.connection)
     notifications = connection.server.store.notifications
     if isinstance(result, PutResult):
@@ -123,7 +123,7 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
 def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """Retry a failed write that has no session, if its key is being prepared or held, or replicas are catching up."""
+    """Retry a failed fast-path write, if its key is being prepared or held by a script, or replicas are catching up."""
     if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
         reply(failure)
         return

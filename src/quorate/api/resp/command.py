@@ -33,7 +33,7 @@ _MEMBERS: Final = {
     "hincrby": (MEMBERS + 2, slice(2, 3)),
     "hincrbyfloat": (MEMBERS + 2, slice(2, 3)),
     "hdel": (MEMBERS + 3, slice(2, None)),
-    # Counted from the end, because options come first. Taking an option for a member is harmless.
+    # Members are counted from the end, because options come first. Mistaking an option for a member is harmless.
     "zadd": (MEMBERS + 4, slice(None, 2, -2)),
     "zincrby": (MEMBERS + 4, slice(3, None)),
     "zrem": (MEMBERS + 5, slice(2, None)),
@@ -43,7 +43,7 @@ _MEMBERS: Final = {
     "decr": (MEMBERS + 6, slice(0)),
     "decrby": (MEMBERS + 6, slice(0)),
 }
-"""For each command that changes single members: its kind in the key order, and the arguments that name the members."""
+"""For each command that changes single members: its ordering kind (`pipeline`), and the arguments that are members."""
 
 
 def _kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
@@ -122,7 +122,8 @@ class Command:
         self.target_database: Callable[[list[bytes]], int | None] | None = None
         """Extracts the database of the last key if the arguments name one, as in COPY."""
         self.kind, self.members = _kind_of(name, flags)
-        """Which commands on the same key may run concurrently, and the arguments that name the members to change."""
+        """The command's ordering kind (`pipeline`), and the slice of its arguments that names the members it
+        changes."""
 
     @property
     def arity(self) -> int:
@@ -163,7 +164,7 @@ class Command:
         at = self.count_at
         if at:
             count = arguments[at]
-            # This must understand every count that the handler accepts, or a key would escape the check of rights.
+            # Parse every count that the handler accepts, or some keys would bypass the check of rights.
             end = at + 1 + (int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0)
             return arguments[self.first_key : at] + arguments[at + 1 : end]
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key

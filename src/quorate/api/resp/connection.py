@@ -61,7 +61,8 @@ _ORDERED_WITHOUT_KEYS: Final = frozenset(("script", "function", "kv.drop", "kv.s
 """These commands name no key, but change what the commands around them do."""
 _QUEUED_MAX: Final = 64
 _HALF_CLOSED_MS: Final = 500.0
-"""A client that has half-closed its connection may still read. After a reply this slow, assume a timeout."""
+"""A client that has half-closed its connection may still read. But if a reply has taken this long, the client is
+assumed to have timed out."""
 
 
 class Blocked(Protocol):
@@ -89,7 +90,7 @@ class RespConnection(Client):
         self.store: Store = cast(Store, RetryingStore(self, server))
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
-        self.held_because = ""  # Why all other commands are refused, or empty.
+        self.held_because = ""  # Why only `commands` are allowed (see `hold`), or empty.
         self.subscriber: Subscriber | None = None
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
         self._late: list[bytes] = []  # Messages that arrived during the reply to EXEC.
@@ -97,7 +98,8 @@ class RespConnection(Client):
         self.transaction: Transaction | None = None  # The commands queued since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
-        """The replies of a transaction that has run, or a function that starts one (`batches`)."""
+        """The replies of a transaction that has run, for `batches` to replay. An entry can also be a function that
+        starts the transaction."""
         self.authenticated = False
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
@@ -320,7 +322,8 @@ class RespConnection(Client):
             pop.wake()
 
     def _check_subscriptions(self) -> None:
-        """Disconnect a subscriber that has lost the right to one of its channels, so that it notices."""
+        """Disconnect a subscriber that has lost the right to one of its channels, or it would silently miss
+        messages."""
         if self.subscriber is not None and not self.subscriber.may_stay(self.account):
             self.end_subscriptions()
             self.close_after_replies()
@@ -360,13 +363,13 @@ class RespConnection(Client):
         self._parser.value_bytes_max = value_bytes_max
 
     def set_unordered(self, unordered: bool) -> None:
-        """Turn the ordering of commands on the same key off or on. Unordered ones are not retried in overload."""
+        """Turn the ordering of commands on the same key off or on. Unordered commands are not retried in overload."""
         store = self.server.store
         self.unordered = unordered
         self.is_ordered = self.is_ordered and not unordered
         self.has_former_names = (
             self.server.first_release_names and not unordered
-        )  # Only current clients send UNORDERED.
+        )  # Clients of the first release never send UNORDERED.
         self.in_flight_max = limits.PIPELINE_COMMANDS_MAX if unordered else limits.PIPELINE_REQUESTS_MAX
         self.store = store if unordered else cast(Store, RetryingStore(self, self.server))
 
@@ -384,9 +387,10 @@ class RespConnection(Client):
         return self._transport is None or self._input_ended or peer_closed(self._transport)
 
     def has_timed_out(self, duration_ms: float) -> bool:
-        """True if the client has closed its side during a slow command: one of `duration_ms`, or an earlier one.
+        """True if the client has half-closed its connection during a slow command, and so has probably timed out.
 
-        After a stall, every command counts as slow, because it may have waited in the socket.
+        `duration_ms` is the current command's duration. After a stall of the event loop, every command counts as slow,
+        because it may have waited in the socket. Once True, the result stays True.
         """
         if (duration_ms >= _HALF_CLOSED_MS or self.server.has_stalled()) and self.hung_up():
             self._timed_out = True
@@ -477,7 +481,7 @@ class RespConnection(Client):
             body = pending[0].body
             if body is None and self.blocked:
                 own, pop = next(iter(self.blocked.items()))
-                # A command that had to wait for its key has its place in its ticket.
+                # If the command had to wait for its key, its slot in the reply queue is `ticket.place`.
                 if own is pending[0] or (own.ticket is not None and own.ticket.place is pending[0]):
                     pop.hand_over()
                 body = pending[0].body
@@ -577,7 +581,7 @@ class RespConnection(Client):
     # Private methods.
 
     def _awaits_only_exec(self) -> bool:
-        """True if the client has sent a short transaction in one piece. Its replies can then leave in one piece too."""
+        """True if the pending replies belong to a short MULTI that only awaits EXEC. They are then sent together."""
         pending = self.pending
         if not 2 < len(pending) <= _QUEUED_MAX or pending[0].body is not replies.OK or pending[-1].body is not None:
             return False
@@ -621,7 +625,8 @@ class RespConnection(Client):
                     self._note_partial(commands_run)
                     return False
                 if refuses_pops and self._would_pop(arguments):
-                    # The worker could not record its job in time. Libraries retry after a close, not after an error.
+                    # The node is stopping, so a worker could not finish a popped job here. Close the connection,
+                    # because client libraries retry after a close, but not after an error.
                     self.close_after_replies()
                     return False
                 commands_run += 1
@@ -640,7 +645,8 @@ class RespConnection(Client):
         return False
 
     def _would_pop(self, arguments: list[bytes]) -> bool:
-        """A blocking pop just waits while the node stops. If it closed, Celery would drop its prefetched jobs."""
+        """True if a stopping node must refuse this command as a pop. A blocking pop is left to wait instead, because
+        closing its connection would make Celery drop its prefetched jobs."""
         waits = self.transaction is None and arguments[0][:1].upper() == b"B"
         return not waits and self.server.may_pop(arguments)
 
@@ -666,7 +672,8 @@ class RespConnection(Client):
             self.run_in_order(command, arguments)
 
     def _run_ordered(self, command: Command, arguments: list[bytes]) -> None:
-        """A command that arrives alone needs no sequence, and takes the shortest way."""
+        """Run a command on a connection that keeps all commands in order. If it arrives alone, it skips the
+        sequence."""
         if command.kind == NO_KEYS and command.name not in _ORDERED_WITHOUT_KEYS:
             self.start(command, arguments)
         elif self._parser.has_more or not self.key_order.free(ALL_KEYS) or self.sequence.refusal is not None:
@@ -682,7 +689,8 @@ class RespConnection(Client):
             self.run_in_order(command, arguments)
 
     def _has_no_order(self, name: bytes) -> bool:
-        """True if reads of this key may pass other such reads: it cannot change, or its replicas may differ anyway."""
+        """True if reads of this key need no order among themselves: its bucket is read-only or eventually
+        consistent."""
         try:
             bucket = self.server.store.bucket_properties(self.key(name)[0])
         except CallerError:
@@ -740,8 +748,8 @@ class RespConnection(Client):
         return error
 
     def run_in_order(self, command: Command, arguments: list[bytes], shared_kind: int = 0) -> None:
-        """Run a command once the earlier commands on its keys allow it. If all keys have one lane, only neighbours
-        with the same `shared_kind` start together.
+        """Run a command once the earlier commands on its keys allow it. If all keys share one lane, only consecutive
+        commands with the same `shared_kind` start together.
 
         A request's time limit begins when it starts. So large commands count as several requests, and the connection
         starts only as much work as the node can finish in time.
@@ -769,7 +777,8 @@ class RespConnection(Client):
             self._hold_back(ticket, command, arguments)
 
     def _start_unless_refused(self, command: Command, arguments: list[bytes]) -> None:
-        """EXEC may owe several elements of an array, so it checks the refusal itself."""
+        """Start a command, or fail it if the sequence refuses commands. EXEC checks that itself, because it may have to
+        fail several elements of its reply."""
         refusal = self.sequence.refusal
         if refusal is None or command.name == "exec":
             self.start(command, arguments)
@@ -801,7 +810,7 @@ class RespConnection(Client):
 
     def _hold_back(self, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
         """Reserve the reply's place for a command that must wait. It later runs as the user who sent it, even if
-        another has logged in since."""
+        another user has logged in since."""
         clock = self.server.clock
         arrived_ms = clock.monotonic_ms()
         sender = self.login
@@ -975,7 +984,7 @@ class RespConnection(Client):
         watches = bool(self.blocked) and not (self._closing or self._input_ended or self.backlogged)
         if self.blocked and not watches:
             self._wake_blocked()
-        # Most clients send nothing until EXEC has replied. That spares two system calls.
+        # Leave an idle socket unpaused, which saves two system calls. Most clients send nothing until EXEC replies.
         is_quiet = self.runs_alone and not (self._read_ahead or self._parser.has_more or self._closing)
         pause = self._reading_paused and not (watches or is_quiet or self._lets_client_finish_sending())
         if pause != self._socket_paused and self._transport is not None:
@@ -986,7 +995,7 @@ class RespConnection(Client):
                 self._transport.resume_reading()
 
     def _lets_client_finish_sending(self) -> bool:
-        """True if the client may be stuck in a send, and there is room for its input. It will read only afterwards."""
+        """True if reading should continue, memory permitting: some clients read only after sending everything."""
         if not self.writing_paused or not self.authenticated or self.blocked or self._closing or self._input_ended:
             return False
         return self._memory_bytes() < self.server.memory.share_bytes

@@ -114,12 +114,12 @@ class RespListener:
         self.logins.on_change.append(self._renew_logins)
         self.value_bytes_max, self.connections_max = value_bytes_max, connections_max
         self.timeouts = timeouts or Timeouts()
-        self.started_ms = self.now_ms = clock.monotonic_ms()  # Updated by each sweep, which is enough for time limits.
+        self.started_ms = self.now_ms = clock.monotonic_ms()  # Each sweep updates `now_ms`.
         self.subscriptions = Subscriptions()
         self.scan_cursors = ScanCursors(store, limits.SCAN_CURSORS_MAX)
         self.database = Database(store, clock, scheduler, random.random, self.memory, value_bytes_max)
         self.scripts, self.libraries = Scripts(), Libraries(store, self.database)
-        self.is_stopping = False  # No pop starts then, but other commands still run.
+        self.is_stopping = False  # If True, no new pop starts, but other commands still run.
         self.pops_in_flight = 0  # Pops whose elements are neither delivered nor requeued yet.
         self.connections: dict[int, Client] = {}  # By client id, oldest first.
         self._unauthenticated: dict[int, Client] = {}  # The connections that are evicted first.
@@ -210,14 +210,14 @@ class RespListener:
     # Methods for connections.
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None]) -> None:
-        """Have the other nodes `answer` a question about their clients, if the cluster looks like one server."""
+        """Ask the other nodes about their clients, if the cluster is presented as one Redis server."""
         if self.as_redis:
             self.store.notifications.ask(question, reply)
         else:
             reply([])
 
     def may_pop(self, arguments: list[bytes]) -> bool:
-        """True if a command is a pop, or runs Lua code that names one. A function that is not cached counts as one."""
+        """True if a command is a pop, or runs Lua code that mentions a pop. An uncached function is assumed to pop."""
         name, script = arguments[0].lower(), b"".join(arguments[1:2])
         text: bytes | None = name
         if name == b"eval":
@@ -271,7 +271,8 @@ class RespListener:
             connection.renew_login()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
-        """Send a message to the subscribers on all nodes. Counts those on this node, or with `as_redis` all."""
+        """Send a message to the subscribers on all nodes. Returns their number on this node, or with `as_redis` on
+        all."""
         if self.announces:
             self.store.notifications.send_announced()  # The message must not overtake the events of earlier commands.
         self.store.publish(channel, message, sharded)
@@ -295,7 +296,7 @@ class RespListener:
             self.scheduler.call_last(self._flush)
 
     def has_stalled(self) -> bool:
-        """True from a stall of the event loop until the next punctual sweep. Commands may be older than they look."""
+        """True if the event loop has stalled, until a sweep runs on time again. Commands may have waited in sockets."""
         return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
 
     def _sweep_is_late(self, now_ms: float) -> bool:

@@ -326,7 +326,8 @@ class Pipeline:
             self.in_flight += 1  # `fill` decrements this, but the replaced command was never counted.
             replaced.place.fill(body)
             replaced = replaced.replaced
-        if self.is_ordered and body.startswith(_UNKNOWN):  # That write could still take effect after later ones.
+        # A write with an unknown outcome could still take effect after later commands, so refuse those.
+        if self.is_ordered and body.startswith(_UNKNOWN):
             self.sequence.refusal = _BEHIND_UNKNOWN
         if ticket.kind == IN_SEQUENCE:
             self.sequence.on_answered()

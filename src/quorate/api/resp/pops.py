@@ -70,7 +70,8 @@ class Pop(Generic[R]):
         return self._is_at_leader or self.taken is not None
 
     def start(self, take: Taking[R], there: Taking[R] | None, then: Callable[[R | Failure | None], None]) -> None:
-        """Pop, and pass the result to `then`. `there` asks the leader. Otherwise `take` runs as a transaction here."""
+        """Pop, and pass the result to `then`. `there`, if given, pops at the leader. If it is missing or declined,
+        `take` runs as a transaction on this node."""
 
         async def body(inside: Call) -> R | None:
             self.taken = None
@@ -319,7 +320,7 @@ async def until_known(
     watched: Mapping[Key, Context] | None = None,
     there: Callable[[Call], Operation[T]] | None = None,
 ) -> T:
-    """Run a transaction or script. If it pops, keep asking for an unknown outcome for as long as the client waits.
+    """Run a transaction or script. If it pops, keep resolving an unknown outcome while the client waits.
 
     `there` tries to have the leader run it first.
     """
@@ -334,7 +335,7 @@ async def until_known(
 
 @contextmanager
 def resolving(call: Call) -> Iterator[Call]:
-    """Have `call` ask for an unknown outcome while its client waits: for a few seconds, or longer if it pops."""
+    """Make `call` resolve an unknown outcome while its client waits: for a few seconds, or longer if it pops."""
     connection, server = call.connection, call.connection.server
     began_ms, wait_ms = server.clock.monotonic_ms(), limits.ISOLATED_MS_MAX
 
@@ -349,5 +350,5 @@ def resolving(call: Call) -> Iterator[Call]:
     try:
         yield call
     finally:
-        call.on_pop = None  # It refers to the call, and cycles wait for the garbage collector.
+        call.on_pop = None  # Break the reference cycle, so that the call is freed without the garbage collector.
         server.pops_in_flight -= 1

@@ -72,7 +72,7 @@ def time(unix_ms: int) -> bytes:
 
 
 def check_size(parts: Sequence[bytes | None]) -> None:
-    """Raise `CallerError` if a reply with these parts would be too large. A command can repeat one large value."""
+    """Raise `CallerError` if a reply with these parts would be too large, as when it repeats one large value."""
     check_total(sum([len(part) for part in parts if part is not None]))
 
 

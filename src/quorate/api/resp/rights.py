@@ -28,7 +28,7 @@ from quorate.metadata.users import NO_ADMIN, Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 MANY_KEYS: Final = 1_024
-"""The checks of a command with more keys use `one_per_bucket`."""
+"""If a command has more keys than this, its rights are checked for only one key per bucket (`one_per_bucket`)."""
 
 
 Buckets = tuple[Need, list[bytes]]

@@ -1,8 +1,8 @@
 """Runs the pipelined commands of a connection in the order in which they were sent, as `as_redis` promises.
 
-Such a connection has one lane for all keys (`pipeline`). Data commands that follow each other enter its front together,
-join the connection's sequence, and travel to the leader in batches (`data.transactions.outbox`). One that the leader
-declines runs here in its turn. Any other command runs alone.
+Such a connection has one lane for all keys (`pipeline`). Consecutive data commands start together, join the
+connection's sequence, and are sent to the leader in batches (`data.transactions.outbox`). If the leader declines a
+command, it runs on this node, still in order. All other commands run one at a time.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def handler_in_sequence(command: Command) -> Handler:
 
 
 def _keys_to_send(call: Call, command: Command, arguments: list[bytes]) -> Sequence[Key]:
-    """Return the command's keys, or none if it must begin on this node."""
+    """Return the keys by which to send the command to a leader, or none if it must run on this node."""
     if command.name == "getdel" or (command.group == "scripting" and not _is_known_script(call, command, arguments)):
         return ()
     try:

@@ -93,7 +93,7 @@ class Tracking:
                 self.record(tracker, command, arguments, None)
 
     def record(self, tracker: Tracker, command: Command, arguments: list[bytes], selected: int | None) -> None:
-        """Record the keys of a command if it only reads. A script reads its declared keys before it runs."""
+        """Record the keys of a read-only command, or the declared keys of a script, which are read before it runs."""
         if b"BCAST" in tracker.options or not ("readonly" in command.flags or command.group == "scripting"):
             return
         if len(arguments) > _KEYS_PER_COMMAND_MAX:
@@ -128,7 +128,7 @@ class Tracking:
         for number, name in self.readers.pop((change.bucket, change.key), {}).items():
             tracker = None if number in self.broadcasts else self.trackers.get(number)
             if tracker is not None and _is_own(tracker, change):
-                # No invalidation is sent, so the client keeps its cached copy.
+                # The client gets no invalidation of its own write, so it still caches the key. Keep tracking it.
                 self.readers[change.bucket, change.key] = {number: name}
                 continue
             self._held_bytes -= _size_of(name)
@@ -136,7 +136,7 @@ class Tracking:
                 self._send(tracker, [name])
 
     def flush(self) -> None:
-        """Tell all clients to empty their caches. The table stays, because reads may be in flight."""
+        """Tell all clients to empty their caches. The keys stay tracked, because reads may be in flight."""
         for tracker in [tracker for tracker in self.trackers.values() if tracker.is_ready]:
             self._send(tracker, None)
 
@@ -167,7 +167,7 @@ class Tracking:
             self._store.notifications.ask([b"INVALIDATE", b"%d" % tracker.redirect, *(names or ())], on_answer, member)
 
     def deliver(self, number: int, names: list[bytes] | None) -> list[bytes]:
-        """Send an invalidation that is redirected to a client of this node. Returns nothing if that client is gone."""
+        """Send a redirected invalidation to a client of this node. Returns an empty list if that client is gone."""
         if number not in self._connections:
             return []
         _push(self._connections[number], names, redirected=True)

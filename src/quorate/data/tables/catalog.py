@@ -74,9 +74,9 @@ class Catalog:
         return table
 
     def current_until_ms(self, table: Table) -> float:
-        """The monotonic time until which a write may rely on `table.stream`: before then, no request that enables
-        another stream can have returned. It is in the past if the table was deleted, or if this node knows of another
-        stream."""
+        """Return the monotonic time until which `table.stream` is certain to be current. Before that time, no request
+        to enable another stream can have completed. The time is in the past if the table was deleted, or if this node
+        already knows of another stream."""
         lease = self._leases.get(table.name)
         if lease is None or lease.epoch != self.node.bucket_epoch(table.bucket):
             return -inf
@@ -121,7 +121,7 @@ class Catalog:
         checked(await steps.Wait[Failure | None](self.node.confirm_ring))
 
     def buckets(self) -> list[bytes]:
-        """The buckets whose names are those of tables. A table may have been deleted, or not be created yet."""
+        """Return the buckets that are named like tables. Their tables may have been deleted, or not created yet."""
         version = self.node.ring().version
         if self._buckets[0] != version:
             self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
@@ -131,7 +131,7 @@ class Catalog:
         """The first `count` tables after the name `after` that the user may read, sorted by name."""
         await self._confirm_ring()
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
-        # Buckets sort like their tables, unless the name was cut.
+        # Bucket names sort in the same order as table names, except for truncated ones, which contain `~`.
         ordered = [one for one in buckets if b"~" not in one and one > BUCKET_PREFIX + after.encode()]
         read, tables = partial(self.read, session), list[Table]()
         while ordered and len(tables) < count:
@@ -160,14 +160,15 @@ class Catalog:
         return created
 
     def _should_pin(self, table: Table) -> bool:
-        """True if a new table should get `placement=together`, so that each item has the replicas of its stream.
+        """True if a new table should get `placement=together`, which puts its items and its stream on the same
+        replicas.
 
         With one shard, all writes change the same key, so spreading the items would only make each commit slower.
         """
         ring, properties = staged(self.node.ring()), self.node.bucket_properties(table.bucket)
         if table.stream is None or table.stream.shards > 1 or properties.placement or table.bucket in self.buckets():
             return False
-        # The placement needs a plan. CreateTable must not wait for a member that is down, joining or leaving.
+        # Changing the placement needs a cluster plan, which would wait for members that are down, joining or leaving.
         is_calm = ring.transition is None or ring.transition.before == ring.transition.after
         is_whole = all(self.node.reachable(member.number) for member in ring.members)
         return is_calm and is_whole and nodes_of_largest(ring.members) > properties.n
@@ -182,7 +183,7 @@ class Catalog:
             result = await steps.Wait[Admin | Failure](partial(self.node.set_bucket, bucket, changes))
             changes = {"conflicts": "none"}
             if isinstance(result, Failure) and self._is_prepared(bucket):
-                # Only a stalled member has not confirmed the change, and it catches up before it uses the table.
+                # The change took effect despite the failure. A stalled member catches up before it uses the table.
                 return
             # Any other refusal is temporary: the members are deciding on another change of the ring.
             if isinstance(result, Failure) and (result.missing or not attempts_left):

@@ -40,7 +40,7 @@ from quorate.data.tables.writes import Write, Written
 from quorate.metadata.table_names import TOKEN_BUCKET
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
-"""The limit on the completion records of one item. It holds about 350 with empty replies."""
+"""The size limit for all completion records of one item. About 350 records with empty replies fit."""
 _LATEST_KEPT: Final = 32
 KEY_TTL_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
@@ -120,7 +120,7 @@ class _Guard:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
         self._completions = completions = await load(inside, self.key, _COMPLETIONS) or _Completions()
         for completion in completions.kept:
-            # If neither is a retry, they are different requests of a client that reuses its ids.
+            # Two first attempts with the same id are different requests, from a client that reuses its ids.
             if completion.request_id == request_id and (is_retry or completion.by_retry):
                 reply: Reply | None = msgspec.json.decode(completion.reply)
                 self.outcome = _REPLY_LOST if reply is None else reply
@@ -141,8 +141,8 @@ class _Guard:
 
 
 def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
-    """Add a record, and evict old ones. Recent records of retries are never evicted, because their first attempts may
-    still arrive. `prevents_writes` bounds their number."""
+    """Add a completion record, and evict old ones. A recent record written by a retry is never evicted, because the
+    request's first attempt may still arrive. `prevents_writes` bounds the number of such records."""
     recent = [one for one in completions.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
     recent += [*completions.kept[-_LATEST_KEPT:], new]
     excess = sum([_COMPLETION_BYTES + len(one.reply) for one in recent]) - COMPLETIONS_BYTES_MAX
@@ -157,7 +157,7 @@ def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
 
 
 class _TokenUse(msgspec.Struct, array_like=True):
-    """The stored use of a token. A request without an id stores only its digest instead, for ten minutes."""
+    """Records that a token was used. For a request without an id, only the digest is stored, for ten minutes."""
 
     digest: str
     request_id: str
@@ -201,7 +201,7 @@ class Token(NamedTuple):
 
 
 async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt: Attempt | None) -> str:
-    """The id of the table that a DeleteTable request means. Raises `TableError` if none of its attempts found one.
+    """Return the id of the table that a DeleteTable request refers to. Raises `TableError` if no attempt found it.
 
     The id is stored in `TOKEN_BUCKET` before the deletion begins, so that a retry spares a new table of the same name.
     """

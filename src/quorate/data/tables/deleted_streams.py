@@ -29,7 +29,8 @@ from quorate.interface.store import KeysRequest
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 BUCKET: Final = BUCKET_PREFIX
-"""The bucket of the copies. No table has this name, and a right to a prefix of it includes every table."""
+"""The bucket that holds the copied streams. Its name is the bare prefix of all table buckets, so it belongs to no
+table, and a wildcard right that covers it also covers every table."""
 _PREFIX: Final = b"{deleted}"
 _TTL_MS: Final = limits.STREAM_RETENTION_MS
 _PAGES_PER_STEP: Final = 16
@@ -37,7 +38,7 @@ _NUMBERS: Final = msgspec.json.Decoder(int)
 
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
-    """The copy of a shard's head."""
+    """Return the key under which the copy of a shard's head is stored."""
     return BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
 
 
@@ -46,7 +47,8 @@ def _name(table_name: str, created_ms: int) -> bytes:
 
 
 def streams_to_keep(session: Session, table: Table) -> list[Stream]:
-    """The streams that outlive the table. If it is confined to some regions, none do: the copies would leave them."""
+    """Return the streams to keep after the table is deleted. A table that is confined to certain regions keeps none,
+    because the copies would be stored outside those regions."""
     regions = session.store.bucket_properties(table.bucket).regions
     if regions and regions != session.store.bucket_properties(BUCKET).regions:
         return []
@@ -93,7 +95,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
 
 
 async def find(session: Session, table_name: str, created_ms: int) -> Table | None:
-    """The deleted table that had this stream, with only that stream."""
+    """Return the description of the deleted table that had this stream. It lists no other streams."""
     require(session.account, Need.READ, bucket_of(table_name))
     key = BUCKET, _PREFIX + _name(table_name, created_ms)
     if not session.is_register(key):

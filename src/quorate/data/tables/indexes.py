@@ -109,7 +109,7 @@ class ListedItems:
         self._walk = walk
         self._undecoded = UndecodedItems(session)
         self._step_places: list[bytes] = []
-        """The places of the hits in the walk's latest step, in order."""
+        """The sort positions (`place_of`) of the hits from the walk's latest step, in order."""
 
     @property
     def holds_items(self) -> bool:
@@ -121,7 +121,8 @@ class ListedItems:
         placed = {place_of(self._table, index, item): item for item in page.items}
         order = sorted(placed, reverse=reverse)
         if page.full:
-            # The next page begins after this one's last item, so no item may follow a hit that did not fit.
+            # The next page starts after this page's last item. So drop the items that sort after a hit that did not
+            # fit, or that hit would be skipped.
             last = next(reversed(placed))
             unused = [place for place in self._step_places if place != last and (place < last) == reverse]
             order = [place for place in order if not unused or (place > unused[0]) == reverse]
@@ -141,7 +142,7 @@ class ListedItems:
 
 
 class _SortedSource:
-    """A `reads.Source` that reads all of another one, and returns one page of its items in the order of an index."""
+    """A `reads.Source` that reads another source to its end, and returns one page of those items in index order."""
 
     def __init__(self, source: reads.Source, table: Table, index: Index, places: KeyRange, reverse: bool) -> None:
         self._source: reads.Source | None = source
@@ -163,14 +164,14 @@ class _SortedSource:
                     first.append((place, reads.weight(item_size(item), item_size(entry)), item))
             first.sort(reverse=self._reverse)
             if _truncate(first, count):
-                # No item after the last one that is kept can belong to this page.
+                # The page is full, so narrow the range: items beyond the last kept one cannot be part of it.
                 last = first[-1][0][len(places.prefix) :]
                 places = places._replace(start=last) if self._reverse else places._replace(stop=last)
         return [item for _, _, item in first]
 
 
 def _truncate(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
-    """Keep at most `count` entries, and no more than fill a page. Returns True if any were dropped."""
+    """Truncate `entries` to `count` entries, or to the size of a page if that is less. Returns True if any were cut."""
     total = 0
     for kept, (_, size, _) in enumerate(entries[:-1], start=1):
         total += size

@@ -22,9 +22,10 @@ class KeyCondition(NamedTuple):
 
 
 class KeyRange(NamedTuple):
-    """The places that consist of `prefix` and a suffix with start ≤ suffix < stop.
+    """A range of places: those that consist of `prefix` and a suffix with start ≤ suffix < stop.
 
-    An item's *place* determines its order. In a table it is the item's key, and in an index its term and then its key.
+    An item's *place* is the byte string by which it is sorted. In a table, that is the item's key. In an index, it is
+    the encoded index key followed by the item's key.
     """
 
     prefix: bytes
@@ -61,7 +62,8 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
 
 
 def key_condition(call: Call) -> tuple[str, KeyCondition]:
-    """The attribute that one comparison bounds, and the bound. Raises `TableError` if it is no such comparison."""
+    """Return the attribute that a comparison restricts, and the restriction. Raises `TableError` if `call` is not a
+    valid key condition."""
     operator, operands = call.name, call.operands
     if operator not in (*_MIRRORED_OPERATORS, "BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {operator}")
@@ -97,7 +99,7 @@ def range_of(table: Table, index: Index | None, conditions: dict[str, KeyConditi
     if operator == "begins_with":
         stem = parts[0].rstrip(b"\xff")
         return KeyRange(prefix, parts[0], stem and stem[:-1] + bytes([stem[-1] + 1]))
-    # The places of the items with one value range from part + `first` to just before part + `end`.
+    # Items whose sort key encodes to `part` lie in the half-open range from `part + first` to `part + end`.
     first, end = (PART_END, b"\x00\x02") if index else (b"", b"\x00")
     start = b"" if operator in ("<", "<=") else parts[0] + (end if operator == ">" else first)
     stop = b"" if operator in (">", ">=") else parts[-1] + (first if operator == "<" else end)
@@ -105,7 +107,7 @@ def range_of(table: Table, index: Index | None, conditions: dict[str, KeyConditi
 
 
 def _check_sort_prefix(schema: KeySchema, conditions: dict[str, KeyCondition]) -> None:
-    """A condition on one of several sort attributes needs equalities on those before it."""
+    """Check that a condition on a sort attribute comes with equality conditions on all earlier sort attributes."""
     loose: list[str] = []
     for name, _ in schema.sort:
         if name in conditions and loose:

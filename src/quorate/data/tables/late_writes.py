@@ -35,7 +35,7 @@ from quorate.values.requests import PutRequest
 IN_DOUBT_MAX: Final = 10_000
 """The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""
 _SEARCHES_MAX: Final = 4
-"""How often a shard is searched before the transaction. Each search covers the pages filled during the last one."""
+"""The most searches of a shard before the transaction starts. Each covers the pages filled during the previous one."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
     "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
@@ -50,7 +50,8 @@ def note_in_doubt(catalog: Catalog, table: Table, item: Item) -> None:
 
 
 async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
-    """Resolve this node's in-doubt writes. After a temporary failure, that write goes last, and the round stops."""
+    """Resolve this node's in-doubt writes. After a temporary failure, move the write to the back of the queue and
+    stop."""
     for _ in range(len(catalog.in_doubt)):
         session, (table, key) = Session(database), catalog.in_doubt.popleft()
         failure = await session.outcome(_resolve(session, catalog, table, key))
@@ -62,7 +63,7 @@ async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
 
 async def _resolve(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
     if await _current_table(session, catalog, table) is not None:
-        # This changes no item, but takes a new ballot. Afterwards the in-doubt write is either done or can never be.
+        # This no-op takes a new Paxos ballot. Afterwards the in-doubt write has either taken effect or never will.
         await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))
         await record_if_missed(session, catalog, table, key)
 
@@ -82,8 +83,8 @@ async def _current_table(session: Session, catalog: Catalog, used: Table) -> Tab
 
 
 async def record_retry(session: Session, catalog: Catalog, table: Table, item: Item) -> None:
-    """Add the record for a retry that finds its result already stored. A key without even a tombstone was never
-    written."""
+    """Add the stream record for a retried write whose result is already stored. Skip it if the key has neither a value
+    nor a tombstone, because then it was never written."""
     tombstones_last = session.store.transactions().completion_records_last_ms() >= limits.TOKEN_TTL_MS
     if not tombstones_last or (await session.get(table.key_of(item))).context.clock:
         await _record(session, catalog, table, item, may_have_record=True)
@@ -97,10 +98,11 @@ async def _record(
     change: tuple[Item | None, Item | None] | None = None,
     may_have_record: bool = False,
 ) -> None:
-    """Add a record of the item's current state, unless its latest record shows that. `change` is (old item, new item).
+    """Add a record of the item's current state, unless its latest record shows that state. `change` is (old item, new
+    item).
 
-    `may_have_record` means that an earlier attempt may have added a record. If that cannot be told, the outcome is
-    unknown.
+    `may_have_record` means that an earlier attempt may have added a record. If the stream does not reveal whether it
+    did, this fails with an unknown outcome.
     """
     key, head = table.key_of(item), streams.head_for(table, item)
     assert head is not None, "the table has a stream"

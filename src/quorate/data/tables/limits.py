@@ -49,22 +49,22 @@ RESOLVE_MS: Final = 5_000
 LISTED_ITEMS_MAX: Final = 250
 """The most items that one listing request fetches from the store."""
 LONG_JSON_BYTES: Final = 32 * KIB
-"""A request or stored item with more JSON counts in the clients' memory, and is decoded in an iteration of its own."""
+"""JSON above this size is charged to the clients' memory budget, and decoded in its own iteration of the event loop."""
 REQUEST_VALUES_MAX: Final = 2_000_000
 REQUEST_DECODED_BYTES_MAX: Final = 448 * MIB
 """The limit on the memory of a decoded request. It admits a 16 MiB batch that has only one-digit numbers."""
 REQUEST_MEMORY_BYTES_MAX: Final = REQUEST_DECODED_BYTES_MAX + 128 * MIB
-"""The limit on the memory of a request together with the items that it reads. A batch leaves the rest unprocessed."""
+"""The memory limit for a request plus the items that it reads. A batch returns further items as unprocessed."""
 REQUEST_ELEMENTS_MAX: Final = 10_000
 """The limit on keys, names, conditions and updates in one request. Values inside attributes do not count."""
 RESERVED_BYTES_MAX: Final = 160 * MIB
-"""One request counts at most this much in the clients' memory, so that even the largest can run, one at a time."""
+"""The most that one request is charged to the clients' memory budget. The cap lets even the largest request run."""
 PAGE_DECODED_BYTES_MAX: Final = 32 * MIB
 """A page ends early if its items take this much memory."""
 BATCH_JSON_BYTES_MAX: Final = 48 * MIB
 """The limit on the JSON in a batch's reply. Lists of small values take several times their item size as JSON."""
 ITEM_BYTES_PER_PAGE_BYTE: Final = 16
-"""A page of an index ends early if its whole items, with unprojected attributes, are this many times a page's size."""
+"""An index page also ends when the full items behind it take this many times the size limit of a page."""
 STREAM_PAGE_BYTES: Final = 16 * KIB
 STREAM_HASHES_BYTES_MAX: Final = 32 * MIB
 """The memory that a node spends on remembering which items each page of a stream has (`stream_search`)."""

@@ -45,4 +45,4 @@ async def _table_in(session: Session, bucket: bytes) -> Table | None:
     try:
         return TABLES.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):
-        return None  # A foreign value under this key must not prevent deleting the bucket.
+        return None  # A value that is not a table description must not prevent deleting the bucket.

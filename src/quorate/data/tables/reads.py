@@ -37,7 +37,7 @@ class Listing:
 
     @property
     def holds_items(self) -> bool:
-        """True if it has read items that `more` has not returned yet."""
+        """True if some items have been read, but not yet returned by `more`."""
         return bool(self._undecoded.results)
 
     async def more(self, count: int) -> list[Item] | None:
@@ -76,8 +76,8 @@ class Page(NamedTuple):
 
 
 def weight(whole_size: int, entry_size: int) -> int:
-    """The bytes that an index entry counts towards a full page. Its whole item is in memory, so a share of that counts
-    too."""
+    """Return how many bytes an index entry counts towards the page size limit. This is at least a fixed fraction of the
+    whole item's size, because the whole item is held in memory."""
     return max(entry_size, whole_size // limits.ITEM_BYTES_PER_PAGE_BYTE)
 
 

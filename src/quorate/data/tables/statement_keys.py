@@ -17,7 +17,7 @@ from quorate.data.tables.values import Item, Value, comparable
 PARTITION_KEYS_MAX: Final = 50
 """DynamoDB's limit on the partition keys that one `SELECT` names."""
 _LISTED_KEYS_MAX: Final = 500
-"""Each listed sort key costs a query. With more than this, a statement reads from the lowest to the highest."""
+"""The most sort keys that get a query each. With more, the statement reads the range from the lowest to the highest."""
 _WRONG_TYPE: Final = "Key attribute's data type should match its data type in table's schema"
 
 
@@ -148,9 +148,9 @@ def _sort_conditions(
 
 
 def _possible_values(node: Node, name: str, given: dict[str, KeyCondition] | None = None) -> list[Value] | None:
-    """The only values of an attribute with which a condition can hold, or None if it does not list them.
+    """Return the values that a condition allows for the attribute `name`, or None if it does not enumerate them.
 
-    Alternatives that contradict the `given` equalities add no values.
+    Branches of the condition that contradict the `given` equalities are ignored.
     """
     assert isinstance(node, Call), "a condition is an operator or a function"
     if node.name in ("AND", "OR"):
@@ -177,7 +177,8 @@ def _conjuncts(node: Node | None) -> Iterator[Call]:
 
 
 def _as_key_condition(call: Call) -> tuple[str, KeyCondition]:
-    """The attribute that a condition bounds, and the bound. The name is "" if it is no such condition."""
+    """Return the attribute that a condition restricts, and the restriction. The name is "" if it is no key
+    condition."""
     try:
         return key_condition(call)
     except TableError:

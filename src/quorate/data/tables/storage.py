@@ -35,7 +35,7 @@ _SLICE_BYTES: Final = 64 * KIB
 _OBJECT_BYTES: Final = 184
 _ARRAY_BYTES: Final = 64
 _VALUE_BYTES: Final = 60
-"""CPython's memory for a small dict, an empty list, and a short string together with its slot in a container."""
+"""The three constants above are CPython's memory for a small dict, an empty list, and a short string in a container."""
 
 
 class JsonSize(NamedTuple):
@@ -94,7 +94,7 @@ async def wait_to_decode(session: Session, found: GetResult) -> None:
 
 
 async def reserve_decoded(session: Session, item: Item) -> int:
-    """Count a large decoded item in the clients' memory, and return its bytes. Raises `Failed` if there is no room."""
+    """Charge a large decoded item to the clients' memory budget, and return its size. Raises `Failed` if it is full."""
     size = (await session.database.long_steps.run(estimate_json_size(encode(item)))).decoded_bytes
     session.reserve(size)
     return size
@@ -127,7 +127,7 @@ async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -
 
 
 def privileged_session(session: Session) -> Session:
-    """A session for keys that the user needs no right to."""
+    """Return a session with all rights, for internal keys that the user's rights need not cover."""
     forked = session.fork()
     forked.account = EVERYTHING
     return forked

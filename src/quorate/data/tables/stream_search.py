@@ -3,7 +3,7 @@
 Full pages never change. So a node reads each of them once, and keeps a short hash of each record's key. Later searches
 read only the pages that have the item's hash.
 
-A pointer from each item to its latest record would be simpler, but would slow every write for a few retries.
+A pointer from each item to its latest record would be simpler, but would slow every write to benefit a few retries.
 """
 
 from __future__ import annotations

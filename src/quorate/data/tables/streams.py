@@ -26,7 +26,7 @@ from quorate.data.tables.values import Item, item_size
 from quorate.values.indexes.item_keys import sortable_bytes
 
 PAGE_POSITIONS: Final = 1_000
-"""The positions that each page spans. No page can hold that many records."""
+"""The number of positions reserved for each page, which is more than the number of records that fit in one."""
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -62,7 +62,7 @@ def _digest(item: Item) -> int:
 class Page(msgspec.Struct):
     number: int = 0
     last_ms: int = 0
-    """The time of the shard's latest record. Records never get an earlier time, whatever the clocks of the writers."""
+    """The time of the shard's latest record. No later record gets an earlier time, even if its writer's clock lags."""
     records: list[msgspec.Raw] = []
     closed: bool | msgspec.UnsetType = msgspec.UNSET
     """Set in the head when the table is being deleted. The shard then refuses further records."""
@@ -116,7 +116,7 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
-        # The batch runs again with these keys. Its later transactions may fill more pages, so request twice as many.
+        # The batch will rerun with these page keys. Its later transactions may fill more pages, so fetch twice as many.
         filled = page.number - (decoded(workspace.reads[head], _PAGES) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:

@@ -102,12 +102,12 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     protected: bool = False
     deleting: bool = False
     settles_ms: int = 0
-    """The Unix time from which all nodes know that the stream was last enabled or disabled."""
+    """The Unix time by which all nodes will have learned that the stream was enabled or disabled."""
     tags: dict[str, str] = {}
     settings: dict[str, Any] = {}
     """Parameters that have no effect, such as `ProvisionedThroughput`. They are stored because tools read them back."""
     counts: dict[str, tuple[int, int]] = {}
-    """(items, bytes) at `counted_ms`, for each index by name, and for the table under ""."""
+    """The (item count, bytes) of each index by name, as of `counted_ms`. The table's own totals are under ""."""
     counted_ms: int = 0
     requests: tuple[str, ...] = ()
     """The ids of the latest requests that created or updated the table, to recognise their retries."""

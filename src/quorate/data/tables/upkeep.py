@@ -3,9 +3,9 @@
 One reachable member is responsible for each table. If two members both consider themselves responsible, no harm is
 done: an expiry is a conditional delete like any other, and so appears in the stream once.
 
-An index of the TTL attribute lists the expired items. Only a count reads a whole table, or an expiry that lacks the
-index. A pass reads one page in each step. Other tables have their steps while it rests, so a large table does not
-delay the expiry in a small one.
+An index of the TTL attribute lists the expired items. A whole table is read only to count its items, or if that index
+is missing. A pass over a table reads one page per step and then pauses. Other tables are processed during the pause, so
+a large table does not delay the expiry in a small one.
 """
 
 from __future__ import annotations
@@ -33,13 +33,14 @@ from quorate.data.tables.values import Item, item_size
 from quorate.interface.store import Store
 
 _REST_FACTOR: Final = 9
-"""A step is followed by a rest of this many times its length. Concurrent passes rest longer."""
+"""After each step, a pass pauses for this many times the step's duration, multiplied by the number of active passes."""
 _SHARED_REST_MS_MAX: Final = 500
-"""The longest rest after the last step of a pass, which delays all other tables."""
+"""The longest pause after the last step of a pass. It is capped because it delays the work on all other tables."""
 _INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
 _ABSENT_MS_PER_BUCKET: Final = 50
-"""A bucket without a table is checked at the same interval, but less often if a node has over 100 buckets."""
+"""A bucket whose table is gone is rechecked after this time multiplied by the number of buckets, or `_INTERVAL_MS` if
+that is longer."""
 _ABSENT_INTERVAL_MS_MAX: Final = 60_000
 _COPY_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
@@ -150,7 +151,8 @@ class Upkeep:
         """Count and expire about a page of items. Returns whether the pass continues, and the time spent reading."""
         clock, (table, source, _, counts) = self._database.clock, running
         busy_ms, read = 0.0, 0
-        while read < limits.LISTED_ITEMS_MAX or source.holds_items:  # A pass that waits keeps no items in memory.
+        # Use up the listed items, so that none stay in memory between steps.
+        while read < limits.LISTED_ITEMS_MAX or source.holds_items:
             began_ms = clock.monotonic_ms()
             items = await source.more(limits.LISTED_ITEMS_MAX)
             if counts is not None:
@@ -182,13 +184,13 @@ class Upkeep:
 
 
 def _expired_times(session: Session) -> tuple[int, int]:
-    """The lowest and the highest TTL attribute of the items that have expired."""
+    """Return the range of TTL attribute values, in Unix seconds, for which an item counts as expired."""
     now_s = session.now_ms() // 1000
     return now_s - limits.EXPIRED_MS_MAX // 1000, now_s - 1
 
 
 def _count_interval_ms(table: Table) -> int:
-    """A count reads every item, so a table of millions is counted less often."""
+    """Return the time between two counts of a table's items. A count reads every item, so large tables get fewer."""
     items, _ = table.counts.get("", (0, 0))
     return max(limits.COUNT_INTERVAL_MS, min(limits.COUNT_INTERVAL_MS * items // 1_000_000, SCRUB_INTERVAL_MS))
 

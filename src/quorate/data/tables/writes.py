@@ -179,14 +179,14 @@ class _Transaction:
         self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
         self._current_until_ms = 0.0
-        """Until this time, the descriptions that the body's latest run has used are current."""
+        """The time until which the table descriptions used by the latest run are known to be current."""
         self._looks_done = False
         """True if the latest run was cancelled, but is a retry whose results are already stored."""
         self._reserved_keys: set[Key] = set()
         """The keys of the large items whose memory has been reserved."""
 
     async def run(self, session: Session) -> list[Written] | None:
-        # Transactions that name the same keys share one commit. So writers name only their shards' heads, if any.
+        # Transactions that declare the same keys share a commit. So if there is a stream, declare only its shard heads.
         heads = sorted({head for head in self._heads if head is not None})
         try:
             results = await transact(session, heads or self._keys, self._body)
@@ -231,7 +231,7 @@ class _Transaction:
                 record = streams.record_of(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
                 records.setdefault(head, []).append(record)
         if len(records) > 1:
-            # A closed shard raises only after the other shards have received their records.
+            # A closed shard raises after other shards may have received their records. The savepoint undoes those.
             with inside.workspace.savepoint():
                 for head, appended in records.items():
                     await streams.append(inside, head, appended)

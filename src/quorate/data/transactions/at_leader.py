@@ -37,7 +37,7 @@ def run_program(workspace: LeaderWorkspace, operation: Operation[T]) -> T | None
 
 
 class _Reads(Mapping[Key, GetResult]):
-    """All keys count as read, because the leader opens each when it is first used."""
+    """A view of the leader's keys that contains every key, because the leader loads each one on first use."""
 
     def __init__(self, keys: LeaderKeys) -> None:
         self._keys = keys

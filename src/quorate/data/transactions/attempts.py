@@ -1,8 +1,8 @@
 """The attempts at one transaction: how it reads, how it commits, and when it gives up.
 
 The first attempt starts from speculative reads of local copies, which only a commit or `confirm` validates. After a
-lost race, the transaction takes a ticket, and locks its keys as it reads them (`node.consistent.lock_table`). The
-oldest ticket goes first, so no transaction starves.
+lost race, the transaction takes a *ticket* (a priority based on its start time), and locks its keys as it reads them
+(`node.consistent.lock_table`). The oldest ticket goes first, so no transaction starves.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Attempts:
         self._database = session.database
         self._began_ms = began_ms
         self._queued_ms = 0
-        """The transaction's age when it last waited for a large one. Its time limit counts from there."""
+        """The transaction's age when it last waited for a large transaction. Its time limit restarts at that point."""
         self._count = 0
         self._reserves = reserves
         self._ticket = 0
@@ -80,8 +80,8 @@ class Attempts:
         self._may_speculate = self.has_speculated = False
 
     def take_ticket(self, last: bool = False) -> bool:
-        """Take a ticket by the transaction's age, or with `last` the youngest one. False if it has one or may not
-        lock."""
+        """Take a ticket, which lets the transaction lock keys. Its priority is the transaction's age, or the lowest if
+        `last`. Returns False if the transaction already has a ticket, or may not lock keys."""
         if not self._reserves or self._ticket:
             return False
         began_ms = self._database.clock.wall_ms() - (0 if last else self._waited_ms())
@@ -89,7 +89,7 @@ class Attempts:
         return True
 
     async def lock_first(self, keys: Sequence[Key], among: int) -> bool:
-        """Lock these keys before reading any other, which an older transaction could change during the wait.
+        """Lock these keys before reading the others, which an older transaction could change while this one waits.
 
         Returns True if it had to wait for a large transaction.
         """
@@ -113,7 +113,7 @@ class Attempts:
 
     @property
     def speculates_on_many(self) -> bool:
-        """True if a large transaction may read the keys that it does not lock speculatively."""
+        """True if a large transaction may use speculative reads for the keys that it does not lock."""
         return self._may_speculate and not self.lost_races
 
     @property
@@ -134,7 +134,8 @@ class Attempts:
         return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX and not self.is_firm
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
-        """Read one of this attempt's `among` keys. A small transaction at first locks only the contended ones."""
+        """Read a key. `among` is the attempt's number of keys. A small transaction at first locks only contended
+        keys."""
         found = None
         is_thrifty = self._is_thrifty(among)
         speculates = self._may_speculate and is_thrifty
@@ -161,8 +162,8 @@ class Attempts:
             await self._session.get(key)  # This raises if unavailable replicas, not a lock, caused the failure.
 
     def _lease_ms(self, among: int) -> int:
-        """Return the lease for a lock. A large transaction needs it until it commits, or rivals would stop each
-        other."""
+        """Return how long a lock lasts. A large transaction needs its locks until it commits, or competing transactions
+        would keep aborting each other."""
         if self.is_firm:
             return limits.FIRM_LOCK_MS
         least_ms = limits.TRANSACTION_LOCK_MS + among
@@ -180,8 +181,8 @@ class Attempts:
         return all(await for_each(self._session, list(seen), is_unchanged))
 
     async def are_unchanged(self, seen: Mapping[Key, Context]) -> bool:
-        """Validate a read-only transaction. If no version has changed, all held together between the two rounds of
-        reads."""
+        """Validate a read-only transaction by reading its keys again. If no version has changed, the values were all
+        current at one moment between the two reads."""
         return len(seen) < 2 or await self.confirm(seen)
 
     async def commit(self, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
@@ -192,7 +193,7 @@ class Attempts:
         try:
             result = await self._write(writes, workspace.versions())
         except Failed as failed:
-            # The bucket has become always writable. Quorate 0.10 begins this message alike.
+            # The bucket has become always writable. Match the message, because Quorate 0.10 uses the same prefix.
             if failed.failure.message.startswith("conditions need a conflicts=none bucket"):
                 raise Failed(CHANGED_KIND) from failed
             raise
@@ -249,7 +250,7 @@ class Attempts:
         primary = primary_of(writes)
         labelled, close = self._transactions.label(primary)
         assert labelled.delivery is not None, "it has a label"
-        # Sent as a repeat, it leaves a completion record even if the primary's value stays the same.
+        # Mark the write as a retry, so that it leaves a completion record even if the primary key's value is unchanged.
         first = replace(primary, delivery=replace(labelled.delivery, attempt=1))
         commit = self._commit([first if write is primary else write for write in writes], reads)
         result = await self._resolved(commit, labelled, close)

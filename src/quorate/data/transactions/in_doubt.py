@@ -1,7 +1,7 @@
 """Finds out whether a commit that got no answer took effect.
 
-The commit has a label, and leaves a completion record in its register (`values.registers.completions`). An *inquiry* is
-a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
+The commit has a unique label, and leaves a completion record in its key (`values.registers.completions`). An *inquiry*
+is a write with the same label and a condition that never holds. It gets the commit's reply if that record exists.
 Otherwise it leaves a record of its own, which stops the commit if it is still in flight.
 
 Repeating the commit instead could make a pop take an element long after its client has left.
@@ -36,7 +36,8 @@ class InDoubtCommit:
         self.failure = failure
 
     async def resolve(self, is_wanted: Callable[[], bool]) -> PutResult | Failure | None:
-        """Ask for the outcome while `is_wanted()`. Returns a failure if it can never be known, or None if not yet."""
+        """Send inquiries while `is_wanted()`. Returns the commit's result, a failure if the outcome can never be known,
+        or None if it is still unknown."""
         transactions = self._database.store.transactions()
         session = Session(self._database)  # The commit's own session may end first.
         session.announces = False  # An inquiry looks like a delete, but changes nothing.

@@ -1,4 +1,4 @@
-"""Lets a script that lacks keys continue on speculative reads, to discover the other keys that it needs.
+"""Lets a script continue on speculative reads after it has used an unread key, to discover what else it needs.
 
 Such a run never commits: the runner reads the missing keys, and starts again. If each run ended at its first missing
 key, a script with a thousand undeclared keys would need a thousand runs.
@@ -24,9 +24,9 @@ _ABSENT: Final = got(None, 0, 0)
 class Lookahead:
     """Supplies speculative values for the keys that one run lacks. `misses` counts the earlier runs that lacked keys.
 
-    A miss is a key that `Workspace.load` cannot supply. The first one ends its run, as it is usually the only one.
-    Later, a key without a local copy counts as absent. That may lead the run astray, so the number of such keys starts
-    small, and grows with each miss.
+    A miss is a key that `Workspace.load` cannot supply. The first miss ends the run, since there is usually no second.
+    Later runs continue, and assume that a key without a local copy is absent. A wrong assumption can send the script
+    down the wrong path, so the number of such assumptions starts small, and grows with each miss.
     """
 
     def __init__(self, workspace: Workspace, misses: int) -> None:

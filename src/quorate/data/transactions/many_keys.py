@@ -3,11 +3,12 @@
 They hold no values that the command does not return, and overwriting does not conflict with other writes.
 
 A *large* command has more than `ATOMIC_COMMAND_KEYS_MAX` keys. It outlasts the timeouts of other writers, so it avoids
-locking its keys, and may lose every race. An MSET is then refused, as it is beyond `transaction_keys_max`: two that
-went key by key could both succeed, and leave a mixture. A read or DEL goes key by key, also beyond `ISOLATED_KEYS_MAX`,
-because programs rely on them at any size.
+locking its keys, and may lose every race. An MSET is then refused, and so is one that exceeds `transaction_keys_max`:
+two MSETs that ran key by key could both succeed and leave a mix of their values. A read or DEL instead falls back to
+running key by key, as it does beyond `ISOLATED_KEYS_MAX`, because programs rely on these commands at any size.
 
-All go key by key if a key is in an always-writable bucket. A failure after the first write is then unknown.
+Every command runs key by key if one of its keys is in an always-writable bucket. If it then fails after its first
+write, its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -36,13 +37,14 @@ T = TypeVar("T")
 Take = Callable[[Key, GetResult], None]
 
 _ABSENT_PRIMARY: Final = -1
-"""A commit gives its primary a new version, which would abort a WATCH of an absent key. Such a DEL reads all keys."""
+"""Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a
+WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its keys."""
 _CHECKS_MAX: Final = 3
 """How many times a large read checks its keys for changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """After this time, a large DEL that loses a race goes key by key."""
 _LARGE_RETRY_MS: Final = 200
-"""How long a large write watches for busy keys, and its longest backoff."""
+"""How long a large write observes its keys to find those that others are writing. Also its longest backoff."""
 
 
 async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
@@ -78,7 +80,8 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
 
 
 async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None:
-    """Read many keys consistently: the busy ones in one transaction, between two equal reads of the others."""
+    """Read many keys consistently. The keys that keep changing are read in one transaction. The others are read before
+    and after that transaction, and must be unchanged."""
     seen: dict[Key, Context] = {}
     await _changed(session, keys, seen, take)
     busy: dict[Key, None] = {}
@@ -177,7 +180,8 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
 
 
 async def _put_busy_last(session: Session, keys: list[Key]) -> None:
-    """Move the keys that other clients are writing to the end. Their intents then block those writers for less time."""
+    """Sort the keys that other clients are writing to the end, so that this commit's intents block them only
+    briefly."""
     seen: dict[Key, Context] = {}
     await _changed(session, keys, seen, lambda *_: None)
     await session.pause(_LARGE_RETRY_MS)

@@ -29,8 +29,8 @@ from quorate.values.transactions.protocol import DECLINED, OWN_BATCH, Group
 READS: Final = 0
 WRITES: Final = 1
 COMMITS: Final = 2
-"""What a program may do, where `COMMITS` is to write several keys. Each kind has its own batches, because the replies
-to writes must be stored, and those to commits wait for a sync."""
+"""The kinds of program: read-only, writing one key, or writing several (`COMMITS`). Each kind is batched separately,
+because replies to writes must be stored, and replies to commits must wait for a disk sync."""
 
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 
@@ -43,17 +43,18 @@ class Submission:
     """A program that waits for its result. If it has no `keys`, it only waits for its turn, and is then declined."""
 
     def __init__(self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: Resume) -> None:
-        """An unknown outcome is resolved for as long as `session` wants, or without one for `ISOLATED_MS_MAX`."""
+        """`session` decides how long to investigate an unknown outcome. Without one, the limit is `ISOLATED_MS_MAX`."""
         self.session = session
         self.keys = keys
         self.program = program
         self.kind = kind
         self.resume: Resume | None = resume
-        """None once it has been called."""
+        """The callback that receives the result. None once it has been called."""
         self.group: Group = ()
         """The group of the keys, if the caller has just looked it up."""
         self.may_wait = False
-        """True for a blocked pop. If it has a batch to itself, that may wait at the leader for an element."""
+        """True for a blocking pop. If it is alone in its batch, the leader may hold the batch until an element
+        arrives."""
 
     def keeps_resolving(self, age_ms: float) -> bool:
         session = self.session
@@ -75,7 +76,8 @@ class Sequence:
         self.waiting: deque[Submission] = deque()
         self.unanswered = 0
         self._is_busy = False
-        """True from when its next programs may be sent until they have their results."""
+        """True while the sequence is queued in the outbox, or is waiting for the results of programs that it has
+        sent."""
         self._is_paused = False
         self.needs_own_batch = False
         self.advanced_ms = 0.0
@@ -95,12 +97,12 @@ class Sequence:
         self._go_on()
 
     def set_paused(self, is_paused: bool) -> None:
-        """Send nothing while the client does not read its replies, because further ones would fill the memory."""
+        """Pause or resume sending. A client that does not read its replies is paused, or they would fill the memory."""
         self._is_paused, self.advanced_ms = is_paused, self.outbox.clock.monotonic_ms()
         self._go_on()
 
     def resume(self, taken: list[Submission], results: list[Result]) -> None:
-        """Pass on the results of the first programs in `taken`. The others wait again."""
+        """Deliver `results` to the first programs in `taken`, and put the remaining programs back in the queue."""
         self.waiting.extendleft(reversed(taken[len(results) :]))
         for place, result in enumerate(results):
             taken[place].end(result)
@@ -133,7 +135,8 @@ class Outbox:
         """The sequences whose next programs may be sent."""
         self._is_due = False
         self._free_slots = list(range(limits.BATCHES_MAX))
-        """A heap, so that few batch keys are in use."""
+        """The slots that no unanswered batch uses. Each has its own batch key, so reusing the lowest keeps those
+        few."""
 
     def add(self, sequence: Sequence) -> None:
         """Send the next programs of `sequence` at the end of this iteration."""
@@ -170,7 +173,8 @@ class Outbox:
             self._send(full)
 
     def _next_part(self, sequence: Sequence, count_max: int, bytes_max: int) -> _Batch | None:
-        """Take the first programs of a sequence that can travel together. If the first cannot be sent, end its wait."""
+        """Take the first programs of a sequence that can share a batch. If the first cannot be sent, decline or fail
+        it."""
         waiting, group_for = sequence.waiting, self._database.store.transactions().group_for
         part, refusal = _Batch(), sequence.refusal
         taken: list[Submission] = []
@@ -206,7 +210,8 @@ class Outbox:
         else:
             alone = batch.parts[0][1][0]
             result = await self._put(batch, transactions.label_program(alone.keys[0], alone.program))
-            if isinstance(result, PutResult) and not result.done and result.outcomes:  # It names a better key.
+            # The leader named another key to store the reply in.
+            if isinstance(result, PutResult) and not result.done and result.outcomes:
                 result = await self._put(batch, transactions.label_program(cast(Key, result.outcomes), alone.program))
         if isinstance(result, Failure):
             return result
@@ -224,11 +229,11 @@ class Outbox:
         return result
 
     def _is_wanted(self, batch: _Batch, sent_ms: float, unknown: Failure) -> bool:
-        """True if any command still waits for the outcome of `batch`. The sequences of the others get `unknown`."""
+        """True if any command still waits for the outcome of `batch`. Sequences that have given up get `unknown`."""
         age_ms, is_wanted = self.clock.monotonic_ms() - sent_ms, False
         for part in list(batch.parts):
             sequence, taken = part
-            # Ask every command, because one that goes on without its client sends the reply then.
+            # Do not short-circuit: this call also makes a pop reply to its client, if it is to continue alone.
             if True in [one.keeps_resolving(age_ms) for one in taken]:
                 is_wanted = True
             elif taken[0].resume is not None:
@@ -271,9 +276,12 @@ def _joins(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
 
 
 def _results_after(failure: Failure, kind: int, count: int, stalled_ms: float) -> list[Result]:
-    """After a refusal of their batch, the first of `count` commands runs on this node, which retries it or finds the
-    exact error. During a long outage they all fail, instead of timing out one after the other."""
+    """Return the results for the `count` commands of a sequence whose batch has failed.
+
+    Normally the first command then runs on this node, which retries it or finds the exact error. During a long outage,
+    all commands fail immediately instead of timing out one after the other.
+    """
     if failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS:
-        # Without a hint to retry, because the commands would all do so at once, in any order.
+        # Drop the retry hint. Otherwise all commands would retry at the same time, and lose their order.
         return [Failure(failure.kind, failure.message, failure.missing)] * count
     return [failure] * count if failure.kind == "unknown" and kind != READS else [None]

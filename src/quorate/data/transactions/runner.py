@@ -36,11 +36,11 @@ _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 _FREE_RUNS_MAX: Final = 12
 """This many runs that only discover more keys, or more pages, do not count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
-"""Until it has lost this many races, a large script locks only its declared keys, which usually guard the rest.
-A long one has only three attempts, so it locks all keys one race earlier."""
+"""A large script locks only its declared keys, which usually guard the rest, until it has lost this many races. A
+long-running script gets only three attempts, so it locks all its keys one race earlier."""
 _GET_REPEATS_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
-"""A batch of transactions on different keys stays small enough to read speculatively."""
+"""The most keys in a batch that combines transactions on different keys. It keeps speculative reads possible."""
 
 
 class WatchedKeyChanged(Exception):
@@ -234,8 +234,8 @@ class _Batch:
             workspace, outcomes = await self._run_with_pages(reads)
             if workspace.missing_keys or workspace.missing_listings:
                 await self._supply(workspace)
-                # Lock the keys, since a lost race would be expensive. The youngest ticket takes no lock from a rival
-                # that is already running.
+                # Lock the keys, since a lost race would be expensive. Take the lowest priority, so as not to break the
+                # locks of a transaction that is already running.
                 takes_locks = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
                 if takes_locks or workspace.missing_listings or not self._may_keep_reads():
                     reads.clear()
@@ -243,7 +243,7 @@ class _Batch:
             self._database.check_transaction_bytes(workspace.string_bytes, "writes")
             writes = workspace.writes()
         except (WatchedKeyChanged, Failed, CallerError) as error:
-            # Reading so many keys again would delay the refusal by seconds.
+            # Confirm the error by a rerun without speculation, unless that would delay a size error by seconds.
             if not attempts.has_speculated or (self._is_large() and isinstance(error, TransactionTooLarge)):
                 raise
         else:
@@ -258,8 +258,7 @@ class _Batch:
         return len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
 
     def _loads_all(self) -> bool:
-        """True if a run takes any number of undeclared keys from this node's copies, so that it need not be
-        repeated."""
+        """True if a run may load any number of undeclared keys from this node's local copies, which avoids reruns."""
         return self._is_large() and self._attempts.speculates_on_many
 
     def _may_keep_reads(self) -> bool:
@@ -288,7 +287,8 @@ class _Batch:
 
         if not reads:
             if self._is_large() and await self._attempts.lock_first(self._locked, self._expected_keys()):
-                self._keys = list(self._locked)  # A rival has probably done the work, so the extra keys may differ now.
+                # Another transaction ran first, so the script may now need other undeclared keys.
+                self._keys = list(self._locked)
             self._read_ms = self._database.clock.monotonic_ms()
             self._hold(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _DECLARED_RACES_MAX
@@ -302,7 +302,7 @@ class _Batch:
             reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
 
     def _speculated(self) -> Sequence[Key]:
-        """Return the keys for which this node's copies will do, because the commit checks them."""
+        """Return the keys that may be read from this node's local copies, because the commit will validate them."""
         attempts = self._attempts
         if self._loads_all():
             return self._keys[len(self._locked) :]
@@ -310,7 +310,8 @@ class _Batch:
         return self._keys if (is_bulk and not attempts.has_ticket) or attempts.only_speculates(len(self._keys)) else ()
 
     def _expected_keys(self) -> int:
-        """Return the number of keys for which locks must last. A run that loads keys may find many more."""
+        """Return the number of keys by which to size the lock leases. A run that loads keys on demand may use many
+        more."""
         return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
 
     def _counted(self, found: GetResult) -> GetResult:
@@ -373,7 +374,7 @@ class _Batch:
         return True
 
     async def _run_bodies(self, workspace: Workspace) -> list[Any]:
-        """If the bodies would block the node for too long, the last ones move to a new batch."""
+        """Run the bodies, and return their outcomes. If that takes too long, the remaining ones move to a new batch."""
         clock = self._database.clock
         outcomes: list[Any] = []
         began_ms = clock.monotonic_ms()
@@ -457,8 +458,8 @@ class _Batch:
         transaction.reply(outcome)
 
     def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
-        """Move transactions to a new batch with only the declared keys: other bodies' keys would count against the
-        limits."""
+        """Move transactions to a new batch. It starts with only their declared keys, because keys that other
+        transactions have used would count against its limits."""
         batch = _Batch(transactions, {}, alone)
         batch._began_ms = self._began_ms
         batch.start()

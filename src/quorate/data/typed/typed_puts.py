@@ -77,8 +77,8 @@ def _may_undo_writes(request: PutRequest) -> bool:
     if not (request.repeated and request.operation) or request.age_ms == FIRST_ATTEMPT:
         return False
     if request.age_ms >= AGE_ASSUMED:
-        return False  # Old clients mark their first attempts as retries too.
-    # Only a load writes to a staged bucket epoch, so a retry there undoes nothing.
+        return False  # Old clients mark even their first attempts as retries.
+    # Only a bulk load writes to a staged bucket epoch, so a retry there cannot undo another client's write.
     return bucket_name(request.bucket) == request.bucket
 
 
@@ -133,7 +133,8 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
 
 
 def _start_of_ttl(session: Session, request: PutRequest, found: GetResult) -> int | None:
-    """Return when an attempt must have run to give the key its current expiry, or None if none can have."""
+    """Return the time at which this put would have given the key its current expiry, or None if no attempt could
+    have."""
     now_ms = session.now_ms()
     if found.collection is None:
         return now_ms

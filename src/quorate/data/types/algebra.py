@@ -240,7 +240,7 @@ class InPlace(Generic[V]):
 async def _drain_in_steps(
     session: Session, held: dict[bytes, V], take: Callable[[list[tuple[bytes, V]]], None]
 ) -> None:
-    """Empty `held` into `take` in steps, last item first."""
+    """Remove all items from `held`, last item first, and pass them to `take` in chunks."""
     while held:
         take([held.popitem() for _ in range(min(len(held), slices.ITEMS_PER_STEP))])
         if held:

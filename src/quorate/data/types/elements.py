@@ -58,7 +58,8 @@ def check_type(found: GetResult, kinds: bytes) -> None:
 
 
 def open_value(session: Session, key: Key, kind: bytes) -> OpenValue | None:
-    """At a leader, open the key if possible. That is faster than a get, and leaves collected changes unwritten."""
+    """Return the leader's open value for the key, or None if there is none or this is not the leader. It is faster than
+    a get, and does not force the leader to write the changes that it has collected."""
     if session.workspace is None:
         return None
     require(session.account, Need.READ, key[0])
@@ -154,8 +155,8 @@ async def contains(session: Session, key: Key, kind: bytes, members: Sequence[by
 async def random_members(
     session: Session, key: Key, kind: bytes, count: int, before_write: bool = False
 ) -> list[Member]:
-    """Choose up to `count` distinct members at random. A negative `count` chooses exactly that many, with
-    repetitions."""
+    """Choose up to `count` distinct members at random. If `count` is negative, choose exactly `-count` members, which
+    may repeat."""
     seed, found = _seed(session), await members_of(session, key, kind, before_write)
     size = await paged_reads.fetching(session.store, partial(len, found))
     if count >= size:
@@ -236,7 +237,7 @@ async def page(session: Session, key: Key, kind: bytes, after: bytes, count: int
     return await look(session, key, kind, reader)
 
 
-# Writing. With an `expiry_ms`, a write also sets the key's expiry.
+# Writing. A function that is given an `expiry_ms` also sets the key's expiry.
 
 
 async def assign(
@@ -277,7 +278,8 @@ async def add(
 
 
 async def replace(session: Session, key: Key, kind: bytes, members: list[Member], expiry_ms: int = BUCKET) -> int:
-    """Replace whatever the key holds by a collection. Returns the number of members. A long list is emptied."""
+    """Replace the key's value with a collection, and return its size. A long `members` list is emptied as it is
+    used."""
     count = len(members)
     if builder := built_trees.builder_for(session, count):
         changes = (await built_trees.of_members(session, builder, key, kind, members)).changes()

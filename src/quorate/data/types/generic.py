@@ -136,7 +136,7 @@ async def _adopt(
 
 
 async def before_write(session: Session, target: Key) -> GetResult:
-    """Read the target without a check of rights, since a write with `IF_ABSENT` needs no right to read either."""
+    """Read the target without checking the user's rights. A write with `IF_ABSENT` needs no right to read either."""
     reader = session.fork()
     reader.account = EVERYTHING
     return await reader.get_before_write(target)
@@ -249,7 +249,7 @@ def _expiry_in(session: Session, source: Key, found: GetResult, target: Key) -> 
     if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
         expiry_ms = BUCKET
     if expiry_ms == BUCKET and source[0] != target[0] and not session.store.bucket_properties(target[0]).ttl:
-        # The source bucket's `ttl` would have ended this value, and the target bucket has none.
+        # The target bucket has no `ttl`, so keep the expiry that the source bucket's `ttl` gave this value.
         expiry_ms = (found.collection or found.siblings[-1]).expiry_ms or BUCKET
     return expiry_ms
 

@@ -154,7 +154,7 @@ def _between(low: int, high: int, limit: int = -1) -> sorted_sets.Between:
 async def _read_squares(
     session: Session, members: Members, how: Search, center: Point, ranges: list[tuple[int, int]]
 ) -> list[Hit]:
-    """Return all hits in these squares, or with ANY enough of them."""
+    """Return all hits in these squares. With the option ANY, stop as soon as there are enough."""
     hits: list[Hit] = []
     count = how.limit if how.stops_early and how.limit is not None else -1
     squares = [_between(low, high, count) for low, high in reversed(ranges)]
@@ -176,7 +176,8 @@ async def _read_best_squares(
     """Return hits that include the nearest `how.limit`, or the farthest, by a best-first search of the quadtree."""
     assert how.limit is not None
     hits, scores, visited = list[Hit](), as_sorted_set(members), 0
-    queue: list[tuple[float, int, int]] = []  # Squares, by the lowest cost of a member: its distance, negated for DESC.
+    # A heap of squares, by the lowest cost that a member could have. Cost is the distance, negated for DESC.
+    queue: list[tuple[float, int, int]] = []
     best: list[float] = []  # The lowest costs so far, negated, so that the heap begins with the highest.
     while True:
         for low, high in ranges:

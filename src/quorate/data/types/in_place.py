@@ -4,8 +4,9 @@ Replacing the key would lose what other clients write between the read and the w
 target: it adds or merges the members of the other sources, and removes the versions that it has read of members that
 must go. So the command merges with concurrent writes, as SADD and ZINCRBY do.
 
-Two such commands would not merge with each other, because a new score is a new version, which the other's removal
-spares. So each holds a lock on the key from its read to its write, and retries if it loses the lock.
+Two such commands would not merge with each other, because each writes new scores as new versions, which the other has
+not read and so does not remove. So each holds a lock on the key from its read to its write, and retries if it loses the
+lock.
 
 If one edit cannot express the result, the command replaces the key on condition that it is unchanged, and otherwise
 retries. That cannot be the only method, because it would starve on a busy key.
@@ -124,7 +125,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
             return await moves.with_lock(session, target, attempt, ends_ms)
         except Failed as error:
             if error.failure.code is Code.LOCK_EXPIRED:
-                last_read = None  # The write's condition was not tested.
+                last_read = None  # The lock expired before the write's condition was tested.
             elif error.failure.code is not Code.KEY_CHANGED:
                 raise
         attempts += 1
@@ -155,7 +156,7 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
     await edit.visit(session, key, found, lambda _: False)
     if edit.is_possible:
         return await _write(session, key, kind, found, edit)
-    # The condition never holds for a key that hides a value of another type, so delete such a key unconditionally.
+    # If a value of another type is hidden in the key, the condition always fails. So after a refusal, omit it.
     await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
     return 0
 
@@ -165,7 +166,7 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     changes = edit.changes
     if not changes or edit.needs_lease or needs_lease((changes[0],)):
         # Begin with a no-op that takes the key's lease, and makes W replicas store what was read. A write that began
-        # with `REMOVE_SEEN` would be taken for the end of a move, which needs the first region.
+        # with `REMOVE_SEEN` would be mistaken for the last step of a move, which needs the first region.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
     # Even without changes, the write restarts the bucket's `ttl`. A key that was created since the read keeps its TTL.

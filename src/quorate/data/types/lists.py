@@ -192,7 +192,7 @@ def name_between(low: bytes, high: bytes) -> bytes:
     for size in range(longest, _NAME_BYTES_MAX, _DIGIT_BYTES)[:2]:
         below, above = [int.from_bytes(name.ljust(size, b"\0"), "big") for name in (low, high)]
         if step := (above - below) // 2:
-            # The longer name is usually the latest insert. Staying close to it leaves room for a series of them.
+            # The longer name is usually the latest insert. Staying close to it leaves room for further inserts.
             if size == longest and len(low) != len(high):
                 step = min(step, _STEP_MAX)
             return (below + step if len(low) > len(high) else above - step).to_bytes(size, "big")

@@ -91,7 +91,7 @@ class Popped(NamedTuple):
         )
         request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
         if not is_register:
-            # With an earlier time, the new versions could prolong an epoch of the key that has expired.
+            # With an earlier timestamp, the requeued members could revive the key's previous, expired contents.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
             request = replace(
                 request, context=Context({}, time), expiry_ms=max(0, found.own_expiry_ms), is_requeue=True
@@ -99,8 +99,8 @@ class Popped(NamedTuple):
         await session.put(request)
 
     async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
-        """Return the popped entries that no client has added again. `IF_ABSENT` cannot do that on a node that is not a
-        replica."""
+        """Return the popped entries that no client has added again since. `IF_ABSENT` alone cannot filter them, because
+        this node may not be a replica of the key."""
 
         def keep(part: list[tuple[tuple[float, bytes], Elements]]) -> list[tuple[float, bytes]]:
             return [
@@ -168,7 +168,8 @@ class Take(NamedTuple):
 
 
 async def _is_absent_at_leader(session: Session, key: Key) -> bool:
-    """Workers name several queues, of which most are empty. This costs far less than a pop that finds nothing."""
+    """True if this runs at the leader and the key is absent. Job workers often poll several queues, most of them empty,
+    and this check costs far less than a pop that finds nothing."""
     workspace = session.workspace
     if workspace is None or not workspace.at_leader or workspace.open_value(key) is not None:
         return False
@@ -231,8 +232,8 @@ def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> 
 
 
 async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
-    """Run `undo` until it succeeds. It is retried for a fixed time, and then for as long as the session keeps
-    resolving. Returns the last failure."""
+    """Run `undo` until it succeeds, or return its last failure. Retries continue for `REQUEUE_MS_MAX`, and after that
+    for as long as `session.keeps_resolving` returns True."""
     clock, is_register = session.database.clock, session.is_register(keys[0])
     ends_ms = clock.monotonic_ms() + REQUEUE_MS_MAX
     seen: dict[Key, Context] = {}

@@ -1,7 +1,7 @@
 """Sorted sets. Each member merges separately: concurrent increments add up, and the later assigned score wins.
 
-In an always-writable bucket, conditions hold only as far as the coordinator knows, and an operation on a range misses
-members that are added between its read and its write.
+In an always-writable bucket, conditions are checked only against the coordinator's copy, and an operation on a range
+misses members that are added between its read and its write.
 """
 
 from __future__ import annotations
@@ -330,8 +330,8 @@ class _InPlace(algebra.InPlace[float]):
 
 
 def _can_add(own: Elements, amount: float) -> bool:
-    """True if an increment gives the right sum. It does not if infinities cancel, or a much larger partial sum absorbs
-    it."""
+    """True if storing `amount` as an increment gives the correct score. That fails if infinities cancel, or if `amount`
+    is lost to rounding in a much larger sum of increments."""
     assigned = [element for element in own if amount_in(element.value) is None]
     base = cast(float, value_of(assigned)) if assigned else 0.0
     return isclose(base + (sum(amounts_in(own)) + amount), cast(float, value_of(own)) + amount, rel_tol=1e-14)

@@ -40,7 +40,8 @@ class Sort(NamedTuple):
     descending: bool = False
     alphabetical: bool = False
     in_script: bool = False
-    """A member that leads to an always-writable bucket fails a whole script, but only one command of a MULTI."""
+    """True inside a script. If a pattern leads to an always-writable bucket, a script fails as a whole, whereas in a
+    MULTI only the SORT fails."""
 
 
 async def read(session: Session, key: Key, how: Sort) -> list[bytes | None]:

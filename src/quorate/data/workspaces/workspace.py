@@ -104,7 +104,7 @@ class Workspace:
     """A `KeyStore` and a `Clock` for one attempt at a transaction."""
 
     at_leader = False
-    """True if the transaction is a program, which is declined as soon as it pauses (`at_leader`)."""
+    """True if the transaction runs at its keys' leader (`data.transactions.at_leader`), where it must not pause."""
 
     def __init__(
         self,
@@ -190,7 +190,8 @@ class Workspace:
         return () if draft is None or draft.element_list is None else draft.element_list.elements
 
     def open_value(self, key: Key) -> OpenValue | None:
-        """At a leader, open the key if it is a simple collection."""
+        """Return the key's open value, if this runs at the leader and the key is a simple collection. Otherwise
+        None."""
         return None
 
     def preparing(self, request: PutRequest) -> Iterator[object]:
@@ -352,7 +353,7 @@ class Workspace:
         result = value.apply(request)
         value.pages.incremental = None
         if value.dot is None:
-            # Keep the list, so that the next put need not build it.
+            # Keep the element list, so that the next put need not build it again.
             if elements is not None and before.element_list is None:
                 self._drafts[key] = replace(before, record=record, element_list=elements, edits=0)
             return result

@@ -1,8 +1,9 @@
 """Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
 
 In such a bucket, a value's entity tag is its context in quotes. The store checks one condition for each write: present,
-absent or unchanged. So the first attempt uses one that implies the request's conditions. If that fails, the conditions
-are evaluated on the value that the store returns, and the next attempt requires that value to be unchanged.
+absent or unchanged. So the first attempt uses a store condition that implies the request's conditions. If that fails,
+the conditions are evaluated on the value that the store returns, and the next attempt requires that value to be
+unchanged.
 
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
@@ -40,7 +41,7 @@ def is_conditional(call: Call) -> bool:
         return False
     if "Quorate-Context" in options:
         _refuse("send either Quorate-Context or an If-… condition, not both")
-    if not call.has_conditions and call.store.serves:  # A node that is not serving reports that instead.
+    if not call.has_conditions and call.store.serves:  # A node that is not serving replies "unavailable" instead.
         _refuse(needs_serialised(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
         _refuse("with Quorate-Operation, send either If-Match or If-None-Match, not both")
@@ -73,7 +74,8 @@ async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaita
 async def _write_if_match(
     match: Tags, write: Callable[[int, Context | None], Awaitable[PutResult]]
 ) -> PutResult | None:
-    """Write if the key is unchanged since the first tag that is a valid context for it. Returns None if no tag is."""
+    """Write if the key matches If-Match. Uses the first entity tag that is a valid context for the key, and returns
+    None if there is no such tag."""
     if match.wildcard:
         return await write(IF_PRESENT, None)
     for tag in match.strong:

@@ -229,8 +229,8 @@ async def get_entry(call: Call) -> web.StreamResponse:
 
 
 def _documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
-    """The siblings as documents. A missing content type stays empty, because saving the edit would store the
-    default."""
+    """Convert siblings to documents. A missing content type is not replaced by the default, because the dashboard would
+    then store that default when it saves an edit."""
     pairs = zip(documents_of(siblings), siblings, strict=True)
     return [replace(document, content_type=sibling.content_type) for document, sibling in pairs]
 

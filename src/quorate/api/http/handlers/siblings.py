@@ -79,7 +79,8 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
 
 
 async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> web.StreamResponse:
-    """Send the value, or the range of it that a GET asks for. A date in If-Range is too coarse to match."""
+    """Send the value, or the byte range that a GET asks for. A date in If-Range never matches, as it is too
+    imprecise."""
     headers["Accept-Ranges"] = "bytes"
     part = None
     if "Range" in call.options and call.request.method == "GET":

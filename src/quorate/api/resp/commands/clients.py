@@ -69,7 +69,8 @@ def _on_all_nodes(connection: RespConnection, question: list[bytes], encode: Cal
 
 
 def answer(server: RespListener, question: list[bytes], caller: RespConnection | None = None) -> list[bytes]:
-    """Do this node's part of a command, and return one item for each client that it concerns. Raises `CallerError`."""
+    """Run this node's part of a cluster-wide CLIENT command. Returns one item per affected client, or raises
+    `CallerError`."""
     clients = cast("dict[int, RespConnection]", server.connections)
     match question:
         case [b"LIST", *options]:
@@ -204,7 +205,7 @@ def _kill(clients: dict[int, RespConnection], options: list[bytes], caller: Resp
 
 
 def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[bytes]:
-    """End a client's blocking command, if it belongs to `user`. An empty `user` is an admin."""
+    """End a client's blocking command, if the client belongs to `user`. An empty `user` matches every client."""
     if how not in (b"", b"TIMEOUT", b"ERROR"):
         raise CallerError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     if other is None or not other.blocked or user not in (b"", other.account.name.encode()):
@@ -226,7 +227,7 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
         raise CallerError("A client can only redirect to a single other client")
     prefixes = _checked_prefixes(connection.tracker, options, [one[0] for name, one in given if name == b"PREFIX"])
     pending, account = connection.pending_reply(), connection.account
-    connection.runs_alone = True  # Later reads must wait until all nodes report their writes.
+    connection.runs_alone = True  # Later reads must wait until all nodes have started to report their writes.
 
     def finish(reply: bytes) -> None:
         connection.runs_alone = False
@@ -251,7 +252,7 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
 
 
 async def _user_of(server: RespListener, number: int) -> list[bytes] | Failure:
-    """Ask a client's node for its user. The list is empty if there is no such client."""
+    """Look up the user of client `number` on that client's node. The list is empty if there is no such client."""
     question, member = [b"USER", b"%d" % number], member_of(number)
     if member == server.store.self_number():
         return server.answer(question)

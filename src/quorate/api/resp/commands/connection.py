@@ -73,7 +73,7 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
             name = checked_name(arguments[at + 1])
             at += 2
         else:
-            # The option is not repeated, because it may be a password without its AUTH.
+            # Do not quote the unknown option in the error: it may be a password whose AUTH keyword is missing.
             raise CallerError("syntax error in HELLO option; expected AUTH user password, or SETNAME name")
     return credentials, name
 

@@ -32,7 +32,7 @@ _ENCODINGS: Final = {
     "list": b"quicklist",
     "stream": b"stream",
 }
-"""Each type has one encoding here. OBJECT gives it the name that Redis uses for large values of that type."""
+"""The encoding that OBJECT reports for each type: the one that Redis uses for large values of that type."""
 
 
 async def exists(call: Call, arguments: list[bytes]) -> bytes:
@@ -131,7 +131,7 @@ async def object_(call: Call, arguments: list[bytes]) -> bytes:
 _SORT: Final = with_optional_target("sort", sort, 2, "Sort a list, set or sorted set", _GROUP, _target_of_sort)
 _SORT_RO: Final = on_key("sort_ro", sort, 2, ANY_NUMBER, "SORT without STORE", READ, _GROUP)
 for _command in (_SORT, _SORT_RO):
-    _command.lists, _command.on_one_key = True, False  # Their patterns may name any key.
+    _command.lists, _command.on_one_key = True, False  # SORT's patterns may read any key.
 _COPY: Final = on_keys("copy", copy, 3, ANY_NUMBER, "Copy a value to another key", WRITE, _GROUP, (1, 2, 1))
 _COPY.target_database = _database_of_copy
 

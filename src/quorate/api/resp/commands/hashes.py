@@ -30,7 +30,7 @@ from quorate.values.expiry.fields import EXPIRY_MS_MAX
 
 _GROUP: Final = "hash"
 _ABSENT, _FOR_EVER, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2
-"""The replies for each field of a command on TTLs."""
+"""The per-field reply codes of HEXPIRE, HTTL and related commands."""
 _NEGATIVE: Final = "invalid expire time, must be >= 0"
 _TIMES: Final = {name: integer_option(name.decode(), 0, INTEGER_MAX, beyond=_NEGATIVE) for name in UNITS_MS}
 _CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {

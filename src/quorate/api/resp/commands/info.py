@@ -83,7 +83,7 @@ def _memory(server: RespListener, account: Account) -> Fields:
 
 
 def _persistence(server: RespListener, account: Account) -> Fields:
-    """Every write is stored before its reply, without an RDB or AOF file. This agrees with LASTSAVE and CONFIG GET."""
+    """Return the persistence section. Every write is stored before its reply, so there is no RDB or AOF file."""
     return {
         "loading": 0,
         "async_loading": 0,

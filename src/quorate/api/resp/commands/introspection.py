@@ -43,7 +43,7 @@ _FIXED_SETTINGS: Final = {
     "save": ("", _ALWAYS_SAVED),
     "appendonly": ("no", _ALWAYS_SAVED),
 }
-"""Settings of Redis that have only one value here, each with the advice for a client that sets another."""
+"""Redis settings whose value is fixed in Quorate, each with the advice for a client that tries to change it."""
 _REFUSED = {name.decode().lower(): reason for name, reason in REASONS.items()}
 
 
@@ -143,7 +143,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
 
 
 def _without_fixed(changes: dict[str, str]) -> dict[str, str]:
-    """Drop the changes that give a fixed setting the value that it has. Raises `CallerError` for another value."""
+    """Drop the changes that set a fixed setting to its current value. Raises `CallerError` for any other value."""
     for name, (value, advice) in _FIXED_SETTINGS.items():
         if changes.pop(name, value).lower() != value:
             raise CallerError(f"'{name}' cannot be set: {advice}")
@@ -221,7 +221,7 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
 
 
 def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
-    """Take the settings of the whole cluster out of `changes`, as fields of `RedisSettings`."""
+    """Remove the cluster-wide settings from `changes`, and return them as fields of `RedisSettings`."""
     letters, switch = changes.pop(_KEYSPACE_EVENTS, None), changes.pop(_AS_REDIS, None)
     shared: dict[str, object] = {}
     if letters is not None:
@@ -241,8 +241,8 @@ def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
 def wait(connection: RespConnection, arguments: list[bytes]) -> None:
     """WAIT replicas timeout, and WAITAOF local replicas timeout.
 
-    Once the connection's earlier commands have ended, w nodes have each of its writes. The reply is that guarantee, for
-    the weakest bucket that the user may write. One of the w nodes counts as the master.
+    Once the connection's earlier commands have ended, w nodes have each of its writes. So the reply is w - 1, because
+    one node counts as the master. It uses the lowest w among the buckets that the user may write.
     """
     for text in arguments[1:]:
         integer(text, "each argument", 0, INTEGER_MAX)

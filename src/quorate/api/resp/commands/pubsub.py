@@ -86,8 +86,8 @@ def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) 
 
 
 def _confirmation(connection: RespConnection, command: bytes) -> bytes:
-    """Return a confirmation as a format for the encoded name and the count. `replies.encode` is too slow for
-    thousands."""
+    """Return a template for subscription confirmations, with placeholders for the encoded name and the count.
+    `replies.encode` is too slow for thousands of channels."""
     form = replies.array([replies.bulk(command.lower()), b"%b", b":%d\r\n"])
     return replies.push(form) if connection.resp3 else form
 

@@ -24,7 +24,7 @@ from quorate.metadata.users import Account
 _RERUN_SCRIPT: Final = replies.error("ERR", "the script needs data that is not loaded yet, and will run again")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
-"""Each page of a SCAN costs another run of the script, so it has at least this many keys."""
+"""The minimum size of a SCAN page inside a script, because each page costs another run of the script."""
 _KEYS_PER_STEP: Final = 512
 _SHORT_ARGUMENTS_MAX: Final = 32
 _SHORT_COMMANDS: Final = frozenset(
@@ -152,7 +152,8 @@ class ScriptCalls:
     def _read_outside(self, run: DataCommand, arguments: list[bytes]) -> bytes:
         """Return the reply to a command without keys, such as SCAN.
 
-        It cannot run on copies, so the transaction runs it between two runs of the script, and keeps its reply.
+        Such a command cannot run on the transaction's copies of keys. So it runs against the store between two runs of
+        the script, and the next run gets the saved reply.
         """
         call, outside = self._call, self._call.fork()
         assert call.workspace is not None
@@ -172,7 +173,7 @@ class ScriptCalls:
         return _RERUN_SCRIPT if reply is None else reply[0]
 
     def _publish(self, channel: bytes, message: bytes, sharded: bool) -> bytes:
-        """Schedule a message for when this run commits, and reply with the current number of subscribers."""
+        """Schedule a message to be published if this run commits, and reply with the current number of subscribers."""
         server, workspace = self._call.connection.server, self._call.workspace
         assert workspace is not None
         check_channel(channel)

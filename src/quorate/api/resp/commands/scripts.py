@@ -108,7 +108,7 @@ class _ScriptRuns:
         scripts, workspace = call.connection.server.scripts, call.workspace
         assert workspace is not None, "a script is a transaction"
         clock, long_steps = call.database.clock, call.database.long_steps
-        # Each script's time is limited, but a pipeline of scripts must yield too. A leader does that between programs.
+        # Yield between scripts, or a pipeline of short ones would stall the node. A leader yields between programs.
         if long_steps.is_spent and not workspace.at_leader:
             await long_steps.wait()
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
@@ -221,7 +221,7 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
 
 
 def _may_be_repeat(call: Call) -> bool:
-    """True if cluster clients send a change of libraries to several nodes, of which the first applies it for all."""
+    """True if another node may already have applied this change of libraries: cluster clients send it to every node."""
     server = call.connection.server
     return not server.as_redis and len(server.store.ring().members) > 1
 

@@ -43,7 +43,7 @@ _INFINITIES: Final = {
     sign + name: value for name in (b"inf", b"infinity") for sign, value in ((b"", inf), (b"+", inf), (b"-", -inf))
 }
 _LONG_DECIMAL: Final = re.compile(rb"-?\d{200,309}(\.\d{0,300})?")
-"""How printf's %f writes a huge score, such as DBL_MAX. It is longer than the numbers that `number_of` accepts."""
+"""Matches a huge score, such as DBL_MAX, as printf's %f writes it. `number_of` refuses numbers that long."""
 _BY_SCORE: Final = b"BYSCORE"
 _BY_NAME: Final = b"BYLEX"
 _LIMIT: Final = b"LIMIT"

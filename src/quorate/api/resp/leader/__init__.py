@@ -1,4 +1,5 @@
-"""Both ends of the commands that run at the leader of their keys' replica group.
+"""Runs commands at the leader of their keys' replica group.
 
-Read `programs` first, the end at the client's node. `runner` is the leader's end, and `single_requests` the fast path.
+Read `programs` first, which sends them from the client's node. `runner` runs them at the leader, and `single_requests`
+is the fast path.
 """

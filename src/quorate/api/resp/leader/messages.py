@@ -23,19 +23,19 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     take: Take | None = None
     commands: Sequence[list[bytes]] = ()
     command: list[bytes] | None = None
-    """With `take`, it only names the events."""
+    """A single command to run. If `take` is set, this only determines the names of the keyspace events."""
     watched: Sequence[tuple[Key, Context]] = ()
     database: int = 0
     resp3: bool = False
     user: tuple[str, User, str] | None = None
-    """The name, rights and address of a client that is no admin."""
+    """The user's name, rights and address. None for an admin."""
     # The remaining fields need feature level 11.
     may_publish: bool = False
     """True if every node counts the same subscribers, so that the leader can answer a script's PUBLISH."""
     announces: bool = False
     has_former_names: bool = False
     library: bytes = b""
-    """For FCALL, the id of the code that the client's node has found."""
+    """For FCALL, the id of the library's code, as the client's node looked it up."""
     may_wait: bool = False
 
     def all_commands(self) -> Sequence[list[bytes]]:
@@ -57,7 +57,8 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     published: list[tuple[bytes, bytes, bool]] = []
     """The channel and message of each PUBLISH, and whether the channel is sharded."""
     deliveries: bytes = b""
-    """What an XREADGROUP has delivered, as JSON, because MessagePack has no room for its ids."""
+    """The entries that an XREADGROUP has delivered, as JSON, because stream ids exceed MessagePack's 64-bit
+    integers."""
 
     def taken(self) -> Popped | Moved | Deliveries | None:
         return _decode_deliveries(self.deliveries) if self.deliveries else self.popped or self.moved

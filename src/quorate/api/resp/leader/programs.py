@@ -1,8 +1,8 @@
 """Sends whole commands, `MULTI`s, scripts and pops to the leader of their keys (`data.transactions.outbox`).
 
-A program carries all that its commands need to know of their connection, so the leader keeps nothing for a client. Its
-events and messages return with its result, and the client's node publishes them. So a repeat publishes nothing twice.
-`runner` is the leader's end.
+A program includes the connection state that its commands need, so the leader keeps no state per client. Its events and
+messages return with its result, and the client's node publishes them. So a retry publishes nothing twice. `runner` is
+the leader's end.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from quorate.values.transactions.protocol import Group
 
 _ARGUMENTS_MAX: Final = 1_024
 _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
-"""How long after its start a single command asks for an unknown outcome."""
+"""How long, from its start, a single command keeps trying to resolve an unknown outcome."""
 
 
 class Declined(Exception):
@@ -65,20 +65,20 @@ async def run_commands(
 
 
 async def run_take(call: Call, take: Take, may_wait: bool = False) -> Ran:
-    """With `may_wait`, the pop can stay at the leader for `POP_WAIT_MS`, until there is an element."""
+    """Run a pop at the leader. With `may_wait`, it waits there for up to `POP_WAIT_MS` for an element."""
     command = list(call.command) if call.connection.announces else None
     return await _send_alone(call, take.all_keys, False, Program(take, command=command, may_wait=may_wait))
 
 
 async def run_without_blocking(call: Call, keys: Sequence[Key]) -> Ran:
-    """Run the call's blocking command, as in a transaction. If it finds nothing, the result has the versions `seen`."""
+    """Run a blocking command at the leader without waiting. If it finds nothing, `Ran.seen` has the keys' versions."""
     if len(call.command) > _ARGUMENTS_MAX or not call.database.store.transactions().takes_batches():
         raise Declined
     return await _send_alone(call, keys, False, Program(command=list(call.command)))
 
 
 async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool) -> Ran:
-    """Run a command after the earlier ones of its connection. Without `keys`, it is declined when its turn comes."""
+    """Run a command after its connection's earlier commands. If `keys` is empty, it waits its turn and is declined."""
     keys = keys if len(arguments) <= _ARGUMENTS_MAX else ()
     return await _send(call, call.connection.sequence, keys, only_reads, Program(command=arguments if keys else None))
 
@@ -156,7 +156,8 @@ async def _send(
 
 
 def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
-    """`unannounced` are the program's keys if a client has begun to track keys since it was sent."""
+    """Publish the events and messages in a program's result. `unannounced` lists the program's keys if it collected no
+    events. They are invalidated in case a client has begun to track keys since the program was sent."""
     server = call.connection.server
     notifications = server.store.notifications
     for key, named in ran.events:
@@ -170,7 +171,7 @@ def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
 
 
 def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
-    """Give a program with an unknown outcome as much time as a pop, if its text suggests one."""
+    """True to keep resolving a program's unknown outcome. A program that may pop gets as much time as a pop."""
     if call.on_pop is not None and any(map(call.connection.server.may_pop, program.all_commands())):
         call.on_pop()
     return otherwise()

@@ -30,7 +30,7 @@ _decode_program: Final = msgspec.msgpack.Decoder(Program).decode
 
 
 class _LeaderCall(Call):
-    """The session of a program. Its client is on another connection, usually of another node."""
+    """The session in which the leader runs a program. The real client is usually connected to another node."""
 
     def __init__(
         self, connection: RespConnection, workspace: LeaderWorkspace, account: Account, program: Program
@@ -48,7 +48,7 @@ class _LeaderCall(Call):
         return self.copied_to(twin)
 
     def hold(self, size: int) -> None:
-        """Charge nothing: a program is small, and never waits."""
+        """Do not account for memory, because a program is small and never waits."""
 
     def renew_rights(self) -> None:
         """Keep the rights that came with the program."""
@@ -65,7 +65,7 @@ class _LeaderCall(Call):
         return True
 
     def add_effects(self, ran: Ran, keys: LeaderKeys) -> None:
-        """Add what the client's node must do once the program has committed."""
+        """Add to `ran` the events, messages and pushes that the client's node must act on after the commit."""
         assert self.workspace is not None
         for effect in self.workspace.after_commit:
             effect()
@@ -76,11 +76,11 @@ class _LeaderCall(Call):
 
 class ProgramRunner:
     def __init__(self, connection: RespConnection) -> None:
-        """`connection` has no socket, and stands in for those of the clients."""
+        """`connection` has no socket. It substitutes for the connections of the clients whose programs run here."""
         self._server, self._connection = connection.server, connection
         self._connection.set_unordered(True)
         self._fed: tuple[LeaderKeys | None, set[Key]] = (None, set())
-        """The latest batch, and its keys that have got elements for blocked clients."""
+        """The latest batch, and the keys to which it has pushed elements that blocked clients are waiting for."""
 
     def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
         """Implements `values.transactions.protocol.RunProgram`."""
@@ -136,7 +136,7 @@ async def _run(call: Call, program: Program) -> Ran | None:
         call.taken = None if command.group == "scripting" else []
         ran = Ran([encoded(await call.outcome(command.run(call, program.command)))])
         if BLOCKING in command.flags:
-            call.pushed.clear()  # XREADGROUP writes its own keys, and must not await itself.
+            call.pushed.clear()  # XREADGROUP writes its own keys, and must not wait for itself to read them.
         if BLOCKING in command.flags and ran.replies[0] == replies.null_array(call.resp3):
             keys = dict.fromkeys(map(call.key, command.keys(program.command)))
             return Ran(seen=[call.workspace.reads[key].context for key in keys])
@@ -154,7 +154,7 @@ async def _take(call: Call, take: Take) -> Ran:
     assert call.workspace is not None
     taken = await take.run(call)
     for key in take.keys if call.pushed else ():
-        call.pushed.pop(key, None)  # A rotation writes its own key, and must not await itself.
+        call.pushed.pop(key, None)  # A list rotation writes its own key, and must not wait for itself to pop.
     if taken is None:
         return Ran(seen=[call.workspace.reads[key].context for key in take.keys])
     return _with_taken(Ran(), taken)

@@ -1,7 +1,7 @@
 """The simplest programs: the one get or put of a command on the fast path (`commands.plain`), in a sequence.
 
-The leader applies the request, and needs no session or coroutine. It declines whatever fails, so errors come from the
-usual way to the store.
+The leader applies the request, and needs no session or coroutine. If the request fails, the leader declines it, and the
+client's node then runs it normally to get the error.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from quorate.values.transactions.protocol import LeaderKeys
 
 GET: Final = b"G"
 PUT: Final = b"P"
-"""The first byte of such a program. All others begin with the header of an array."""
+"""`GET` or `PUT` is the first byte of these programs. All other programs begin with a MessagePack array header."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_key: Final = msgspec.msgpack.Decoder(Key).decode
@@ -62,7 +62,8 @@ def _on_put(connection: RespConnection, request: PutRequest, reply: PutReply, re
 
 
 def run_request(program: bytes, keys: LeaderKeys) -> bytes | None:
-    """Raises `msgspec.DecodeError`."""
+    """Apply a get or put at the leader. Returns the encoded result, or None to decline. Raises
+    `msgspec.DecodeError`."""
     if program.startswith(GET):
         found = keys.get(_decode_key(program[1:]))
         return _encode(found.siblings) if isinstance(found, GetResult) and found.collection is None else None

@@ -3,8 +3,8 @@
 The master is the first ready node of `View.candidates`. All nodes of a region have that list, so they agree without a
 vote. While they disagree, no data is at risk, because any node serves any key.
 
-The first candidate leads the default bucket while it is healthy. Following every election instead would switch more
-often, and at each switch some clients drop their connections and resend commands.
+While the first candidate is healthy, it is also the leader of the default bucket. Always naming the current leader
+instead would switch masters more often, and at each switch some clients drop their connections and resend commands.
 
 Nothing is probed until a client has used some node as a Sentinel.
 """
@@ -60,8 +60,9 @@ class Sentinel:
             self._store.notifications.ask(PROBE, lambda answers: None)
 
     def when_chosen(self, resume: Callable[[None], None]) -> None:
-        """Call `resume` once `master` and `is_down` are valid. It waits for a probe only if a candidate is new or
-        has become unreachable. Clients ask as soon as their connection breaks, and some give up on a dead address."""
+        """Call `resume` once `master` and `is_down` are up to date. This waits for a probe if a candidate is new or has
+        become unreachable, because clients ask as soon as their connection breaks, and some give up if they get a dead
+        address."""
         self.watch()
         for number, is_ready in list(self._is_ready.items()):
             if is_ready and not self._store.reachable(number):

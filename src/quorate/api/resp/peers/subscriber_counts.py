@@ -21,9 +21,9 @@ from quorate.interface.store import Store
 UPDATE: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
 _PEER_WAIT_MS: Final = 250
-"""How long a confirmation waits for a peer. A slower peer counts the subscriber late, but loses no message."""
+"""How long the confirmation of a subscription waits for peers to count it. A slower peer still delivers messages."""
 _SILENCE_MS: Final = 1_500
-"""An unreachable node's subscribers count for this long after its last update, because suspicions can be brief."""
+"""An unreachable node's subscribers still count for this long after its last update, since it may soon be back."""
 
 Subject = tuple[int, bytes]
 """The kind of a subscription, and its channel or pattern."""
@@ -73,7 +73,7 @@ class SubscriberCounts:
         self._send_to_all(even_if_empty=any(self._subscribers))
 
     def when_counted(self, reply: Callable[[], None]) -> None:
-        """Reply once the other nodes count this node's present subscribers."""
+        """Call `reply` once the other nodes have received this node's current subscriber counts."""
         self._send_to_all(even_if_empty=False)
         if self._is_sending():
             self._waiting[reply] = None
@@ -82,7 +82,7 @@ class SubscriberCounts:
             reply()
 
     def on_update(self, words: list[bytes]) -> list[bytes]:
-        """Apply a peer's update. The answer is empty unless an earlier one is missing. Raises `ValueError`."""
+        """Apply a peer's update. Returns GAP if an earlier update is missing, or else nothing. Raises `ValueError`."""
         number, sequence = map(int, words[:2])
         copy = self._copies.get(number) if sequence else _Copy()
         if copy is None or copy.sequence != sequence:

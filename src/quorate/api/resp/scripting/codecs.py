@@ -36,9 +36,7 @@ _PACKED_DEPTH_MAX: Final = 16
 """Deeper tables become nil, which also ends cycles."""
 _NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
 _SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
-"""The MessagePack markers that are followed by a number, or by the size of a string (three markers), an array or a
-map (two each).
-"""
+"""The formats of what follows a MessagePack marker: a number (`_NUMBERS`), or the size of a string, array or map."""
 _SHORT_STRINGS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
 _lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
 
@@ -62,7 +60,8 @@ class Conversion:
             self._check()
 
     def _to_lua(self, value: Any, depth: int) -> Any:
-        """Convert a parsed value. A small list or dict stays one, since lupa converts many faster in a single call."""
+        """Convert a parsed value for Lua. Small lists and dicts stay Python objects, which lupa converts faster in
+        bulk."""
         kind = type(value)
         if kind is str:
             return value.encode(*_UTF_8)
@@ -76,7 +75,8 @@ class Conversion:
             raise CallerError(NESTED)
         convert, depth, began = self._to_lua, depth - 1, self._size
         if len(value) > _FEW_VALUES:
-            table = self._table()  # Many similar strings are slow to add, so check the time in between.
+            # Add the items one by one, to check the time: Lua is slow to add many similar strings.
+            table = self._table()
             for key, item in enumerate(value, 1) if kind is list else value.items():
                 self._count(_VALUE_BYTES)
                 one = convert(item, depth)
@@ -90,7 +90,7 @@ class Conversion:
         return small if self._size - began < _BYTES_BETWEEN else self._table(small, recursive=True)
 
     def _entries(self, table: Any) -> list[tuple[Any, Any]]:
-        """Copy a table's keys and values. Their size is limited, as a table can refer to one long string very often."""
+        """Copy a table's keys and values. Their size is limited, as a table can refer to one long string many times."""
         entries = []
         for entry in table.items():
             key, item = entry
@@ -118,7 +118,7 @@ class Conversion:
             raise CallerError(f"Expected value but found invalid token at character {at}") from None
 
     def to_json(self, value: Any, depth_max: int, digits: int, invalid: bool | bytes) -> list[bytes]:
-        # Each byte of a string passes through msgspec as one character. Only strings can contain what is replaced.
+        # Strings pass through msgspec as Latin-1. The bytes that are escaped below can occur only inside strings.
         text = msgspec.json.encode(self._for_json(value, 1, (depth_max, digits, invalid)))
         if len(text) > SCRIPT_MEMORY_BYTES_MAX:
             raise CallerError(NO_MEMORY)
@@ -152,7 +152,7 @@ class Conversion:
         return list(map(items.get, range(1, length + 1))) if length > 0 else items
 
     def from_msgpack(self, text: bytes) -> list[Any]:
-        if len(text) <= _SHORT_BYTES:  # In a longer text, each byte could become a Python list.
+        if len(text) <= _SHORT_BYTES:  # msgspec checks no limits, and each byte could become a Python list.
             try:
                 return [self._to_lua(msgspec.msgpack.decode(text), -1)]
             except (msgspec.DecodeError, UnicodeError, CallerError):

@@ -95,14 +95,14 @@ class Libraries:
         self._functions: dict[bytes, tuple[Function, bytes, bytes]] = {}
 
     async def function(self, name: bytes, code_id: bytes = b"") -> tuple[Function, bytes, bytes]:
-        """Return a function, its library's id in the cache of scripts, and that code. Any user may call functions.
+        """Return a function, the id of its library in the script cache, and the library's code. Any user may call it.
 
-        A leader passes the `code_id` that the client's node has found. If it has that code, it need not read the key.
+        On a leader, `code_id` is the id that the client's node looked up. If that code is cached, no read is needed.
         """
         read_ms, known = self._database.clock.monotonic_ms(), self._functions.get(name.lower())
         if known is not None and known[1] == code_id:
             return known
-        if code_id:  # The leader declines the script at this pause, and a later call finds the code in the cache.
+        if code_id:  # Load the code in the background for later calls. The pause makes the leader decline this call.
             session = Session(self._database)
             session.run(self.function(name), lambda _: None)
             await session.pause()

@@ -56,9 +56,9 @@ _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
 """Extra memory while Python has control: enough for the largest reply, even if Lua's stack and string table double."""
 _NAMES_BYTES: Final = 4 * MIB
-"""Room for the names of commands and keys, which Lua cannot tell from the data that a script writes."""
+"""Extra room in the data limit for command and key names, which the sandbox cannot tell apart from written data."""
 _COPIES_OF_DATA: Final = 3
-"""A script may hold a large reply, its elements, and the reply that it makes of them."""
+"""The copies of its data that a script may hold: a large reply, that reply's elements, and the script's own result."""
 _UNLIMITED: Final = 0
 _ARGUMENTS_BETWEEN: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
@@ -74,7 +74,7 @@ _MASK: Final = (1 << 32) - 1
 
 
 class _Request(NamedTuple):
-    """What a script that runs in steps needs from the event loop: a command's reply, or a pause if there is none."""
+    """A request from a script's thread to the event loop: to run a command, or just to pause if it has no command."""
 
     used_s: float
     arguments: list[bytes]
@@ -158,7 +158,7 @@ class LuaSandbox:
         self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
         self._needs_steps = False
         self._scale = 1.0
-        """Multiplies the limits on memory. A script that runs in steps gets room for the largest input that it has."""
+        """The factor for the memory limits. It grows with the largest input of a script that runs in steps."""
         self._own_end = self._whole_end = 0.0
         """The script's deadlines in its thread's processor time: for its own work, and including its commands."""
         self._check_at = 0.0
@@ -282,7 +282,8 @@ class LuaSandbox:
         return self._runtime.table_from(texts if len(texts) <= _ARGUMENTS_BETWEEN else self._in_time(texts))
 
     def _in_time(self, texts: Sequence[bytes]) -> Iterator[bytes]:
-        """Yield `texts` until the time is up. Lua hashes only part of a string, so similar ones take quadratic time."""
+        """Yield `texts` until the script's time is up. Passing many similar strings to Lua takes quadratic time,
+        because it hashes only part of each."""
         for begin in range(0, len(texts), _ARGUMENTS_BETWEEN):
             if self._seconds_left() <= 0:
                 return

@@ -330,7 +330,8 @@ class _Parser:
 
 
 def _without_overlaps(paths: list[Path]) -> list[Path]:
-    """Refuse a path inside another one. Each would be a copy, so the reply could be many times the item."""
+    """Refuse a projection in which one path lies inside another. Each path returns its own copy of the data, so the
+    reply could be many times larger than the item."""
     distinct = dict.fromkeys([path.parts for path in paths])
     if any(parts[:length] in distinct for parts in distinct for length in range(1, len(parts))):
         raise BadExpression("Two selected paths overlap. Select only the outer one")

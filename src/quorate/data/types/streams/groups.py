@@ -48,7 +48,8 @@ class Progress:
 
     def advanced(self, group: Group, entry_id: Id) -> Group:
         """Return the group's state after it has read its next entry, `entry_id`."""
-        counts = group.last >= self.first and self._can_count(group.read, group.last)  # A trim may have overtaken it.
+        # A trim may have removed entries that the group has not read.
+        counts = group.last >= self.first and self._can_count(group.read, group.last)
         return Group(entry_id, group.read + 1 if counts else self._added_until(entry_id))
 
     def _has_gap(self, since: Id) -> bool:

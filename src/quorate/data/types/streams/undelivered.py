@@ -19,7 +19,7 @@ class Deliveries(NamedTuple):
     by_key: list[tuple[Key, groups.Delivery]]
 
     async def requeue(self, session: Session) -> Failure | None:
-        """If this fails, the entries stay pending, and other consumers can claim them."""
+        """Return the entries to their groups. If that fails, they stay pending, and other consumers can claim them."""
         for key, delivery in self.by_key:
             take_back = partial(groups.take_back, name=self.group, delivery=delivery)
             undo = partial(access.update, key=key, function=take_back)

@@ -10,7 +10,7 @@ transaction:
 
 After their cursor, READ and PART take the option LIFETIMES of KV.GET.
 
-Other buckets are read without a snapshot. A key without values is a large collection, to be read by itself:
+Other buckets are read without a snapshot. A key without values is a large collection, which must be read separately:
 
     KV.SNAPSHOT bucket ROWS [cursor]       -> as READ with LIFETIMES
 

@@ -89,7 +89,7 @@ class PendingKvPut(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
-        # A typed put is announced by its session.
+        # A typed put runs in a session, which publishes its keyspace events.
         if self.connection.announces and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
         if not isinstance(result, PutResult):

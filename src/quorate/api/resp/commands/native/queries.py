@@ -184,7 +184,7 @@ def kv_changes(connection: RespConnection, arguments: list[bytes]) -> None:
         page = await feeds.changes(session, server.store, bucket, options.get(b"CURSOR", ""), limit, True, is_partial)
         if page.changes or not wait_ms or not await feeds.wait(session, server.store, bucket, page, wait_ms):
             return page
-        # A new session has the user's current rights, and a time limit that leaves out the wait.
+        # Use a new session, so that it has the user's current rights, and its time limit excludes the wait.
         renewed = Session(server.database, connection.account, Options(timeout_ms=timeout_ms))
         return await feeds.changes(renewed, server.store, bucket, page.cursor, limit, True, is_partial)
 

@@ -46,7 +46,7 @@ def run_relayed(server: RespListener, command: list[bytes], reply: Callable[[byt
 
 
 class _RelayingMember(NamedTuple):
-    """Implements `Requester`."""
+    """The `Requester` of a command that another member has relayed to this node."""
 
     server: RespListener
     reply: Callable[[bytes], None]
