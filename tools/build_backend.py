@@ -1,11 +1,11 @@
-"""Builds the package for pip: setuptools, and before a wheel the compiler of the hot modules.
+"""The build backend for pip. It wraps setuptools, and compiles the hot modules before it builds a wheel.
 
 A wheel contains the compiled modules if they can be compiled here, and fits one version of Python on one platform.
 Otherwise it is plain Python, which runs everywhere and is slower. QUORATE_COMPILE=1 makes that an error, and
 QUORATE_COMPILE=0 leaves the compiled modules out.
 
-The compiler is a build requirement only where there is a C compiler. `tools/compile.py` does the work, and a checkout
-that it has compiled already is packaged as it is: the wheel has the machine code that the tests have run.
+mypyc is a build requirement only if there is a C compiler. `tools/compile.py` does the work. A checkout that is already
+compiled is packaged as it is, so the wheel has the machine code that the tests have run.
 
 Rejected: `Extension(optional=True)`. The wheel would have the name of a platform, and contain nothing for it.
 """
@@ -71,5 +71,5 @@ def build_wheel(wheel_directory: str, config_settings: Any = None, metadata_dire
 
 
 def _environment() -> dict[str, str]:
-    """For a process that finds the sources, and what the hot modules import."""
+    """Return the environment for a subprocess that must import the sources and the hot modules' dependencies."""
     return {**os.environ, "PYTHONPATH": os.pathsep.join(["src", *os.environ.get("PYTHONPATH", "").split(os.pathsep)])}

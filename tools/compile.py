@@ -35,11 +35,11 @@ ROOT = Path(__file__).parents[1]
 WORK = ROOT / "build"
 LOG = WORK / "compile.log"
 LOCK = WORK / "compile.lock"
-"""Locked while a compiler runs. Contains its process group."""
+"""A file that is locked while a compiler runs, and contains that compiler's process group id."""
 FAILED = WORK / "compile.failed"
-"""Names the build that failed last, which the background does not try again."""
+"""A file that names the last failed build, so that `make run` does not try it again in the background."""
 KEPT_BUILDS = 3
-"""Nodes that still run on an older build may yet import modules from it."""
+"""The number of builds to keep, because nodes that run on an older build may still import modules from it."""
 MISSING = (
     "To compile the hot modules, install a C compiler and Python's headers "
     "(on Debian and Ubuntu: apt install gcc python3-dev)."
@@ -52,7 +52,7 @@ def can_compile() -> bool:
 
 
 def compile_modules() -> bool:
-    """Build in a folder aside, and move the build into place."""
+    """Compile in a separate folder, and move the build into place. Return False if that fails."""
     for leftover in WORK.glob("compiling-*"):
         shutil.rmtree(leftover, ignore_errors=True)
     with tempfile.TemporaryDirectory(prefix="compiling-", dir=WORK) as folder, LOG.open("w") as log:
@@ -73,7 +73,7 @@ def compile_modules() -> bool:
 
 
 def compile_here() -> str:
-    """Compile now, or wait until another process has; what came of it."""
+    """Compile now, or wait for another process that is compiling. Return a message that describes the result."""
     with LOCK.open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         LOCK.write_text(str(os.getpgrp()))
@@ -101,7 +101,7 @@ def running_compiler() -> str | None:
 
 
 def has_failed() -> bool:
-    """True if these sources were tried, and could not be compiled."""
+    """True if an earlier attempt to compile the current sources has failed."""
     return FAILED.exists() and FAILED.read_text() == build_path().name
 
 

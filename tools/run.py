@@ -34,7 +34,7 @@ def reason_not_to_compile() -> str | None:
 
 
 def start_compiler() -> subprocess.Popen[bytes] | None:
-    """Returns None if a compiler is running already."""
+    """Start the compiler in the background. Return None if one is already running."""
     if compiler.running_compiler() is not None:
         return None
     return subprocess.Popen(
@@ -44,7 +44,7 @@ def start_compiler() -> subprocess.Popen[bytes] | None:
 
 
 def progress(started: subprocess.Popen[bytes] | None) -> str:
-    # A process that has just started does not hold the lock yet.
+    # Check the process that this run started first, because it may not hold the lock yet.
     group = started.pid if started is not None and started.poll() is None else compiler.running_compiler()
     if build_path().exists():
         return "The hot modules are compiled. The next `make run` uses them."
@@ -56,13 +56,14 @@ def progress(started: subprocess.Popen[bytes] | None) -> str:
 
 
 def run(command: list[str]) -> int:
-    """Returns the command's exit code, as a shell reports it."""
-    # The terminal sends these to the command too. Unlike SIG_IGN, a handler is not inherited.
+    """Run `command`, and return its exit code as a shell would report it."""
+    # Ignore these signals, which the terminal also sends to the command. Use a handler, as SIG_IGN would be inherited.
     for number in (signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
     with subprocess.Popen(command) as process:
-        signal.signal(signal.SIGTERM, lambda *_: process.terminate())  # make sends it only to this process.
+        # Forward SIGTERM, because make sends it only to this process.
+        signal.signal(signal.SIGTERM, lambda *_: process.terminate())
     return process.returncode if process.returncode >= 0 else 128 - process.returncode
 
 

@@ -46,7 +46,7 @@ def main() -> None:
 
 
 async def measure(nodes: Nodes, kills: int, count: int) -> list[float]:
-    """Seconds for which each key could not be written, over all kills."""
+    """Kill a leader `kills` times, and return the seconds for which each key could not be written each time."""
     outages_s: list[float] = []
     addresses = [member.client_address for member in nodes.members]
     async with quorate.aio.connect(",".join(addresses)) as client:
@@ -93,7 +93,7 @@ def outage(acks: list[float], from_s: float, until_s: float = 0.0) -> float:
 
 
 def keys_of(nodes: Nodes, number: int, count: int) -> list[str]:
-    """Keys whose group this node leads while all are up."""
+    """Return `count` keys whose replica group is led by the node `number` while all nodes are up."""
     ring = nodes.plan.cluster.ring
     preferences, found, tried = PreferenceLists(ring), list[str](), 0
     while len(found) < count:

@@ -110,7 +110,7 @@ def slow_down(nodes: Nodes, saturation: float, healthy_s: float) -> None:
 def run_with_fault(nodes: Nodes, saturation: float, healthy_s: float, after_s: float, act: Callable[[], None]) -> None:
     """Start the load, call `act` after `healthy_s`, and report what clients noticed and whether replicas converged."""
     work = start_half_load(nodes, saturation, healthy_s + after_s)
-    time.sleep(healthy_s + 2)  # The load writes its keys first.
+    time.sleep(healthy_s + 2)  # The extra two seconds let the load generator write its keys.
     fault_unix_ms = time.time() * 1000
     act()
     back = time.monotonic()
@@ -149,7 +149,7 @@ def success_of(windows: Windows) -> float:
 
 
 def deliver_hints(nodes: Nodes, saturation: float, healthy_s: float) -> None:
-    """Write 17,000 keys, of which three in five belong to the dead node."""
+    """Measure hint delivery under load: kill a node, write 17,000 keys (three in five leave a hint), and restart it."""
     nodes.kill(5)
     fill = ["--workload", "put", "--keys", "17000", "--value-bytes", str(VALUE_BYTES), "--warm-up", "0"]
     Load(nodes.address(), *fill, "--seconds", "0.1", "--bucket", "filled").finish()

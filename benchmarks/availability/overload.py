@@ -27,7 +27,7 @@ RECOVERY_MAX_S, TAKEOVERS_MAX = 5, 3
 WRITE = b"*2\r\n$4\r\nINCR\r\n$9\r\nk%04d%04d\r\n"
 KEYS_PER_CONNECTION = 50
 BLOCKED_S = 1.0
-"""A client fails new writes while it has awaited a reply for this long. A node would run any backlog to its end."""
+"""Once a reply is this late, a client counts new writes as failed instead of sending them, to bound the backlog."""
 
 Outcome = tuple[float, float, bool]
 """When a write was sent and answered, in seconds since its phase began, and whether it succeeded."""

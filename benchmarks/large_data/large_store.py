@@ -12,8 +12,8 @@ turn with this installation and the `--other` one. Every read of a table file is
     join       A fourth node joins. The clean-up lasts until the others have removed what they handed over.
     backup, export, idle
 
-With `--rate`, clients get so many random keys a second during the other scenarios. Beside any load, one more client
-gets a hot key. Reads and processor time are sums over the nodes. A read "on the loop" holds up its whole node.
+With `--rate`, clients get that many random keys a second during the other scenarios. During any load, one more client
+gets a hot key. Reads and processor time are sums over the nodes. A read "on the loop" blocks its node's event loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ SCENARIOS = ("requests", "ranges", "crash", "repair", "backup", "export", "join"
 
 
 class Clients:
-    """Get random keys, or with a `value` overwrite them, at most `rate` times a second."""
+    """Clients that get random keys, or overwrite them if `value` is given, at most `rate` times a second."""
 
     def __init__(
         self, count: int, keys: int, rate: float, value: bytes = b"", nodes: tuple[int, ...] = FOUNDERS
@@ -125,7 +125,7 @@ class Scenarios:
         self._warm_up()
         cluster.disk.delay_us = 0
         cluster.launch(3)
-        cluster.await_port(3)  # The reads of the start belong to the scenario `crash`.
+        cluster.await_port(3)  # Exclude the disk reads of the start, which the scenario `crash` measures.
         repairs = ("records_received_in_repair", "records_sent_in_repair", "read_repairs")
         self._measure("repair", lambda: sum(map(cluster.counted, repairs)) >= MISSED_WRITES and cluster.is_ready())
 

@@ -6,8 +6,8 @@ Three real nodes (rocksdb) with a short `grace`. Each put writes a new key. Puts
 latency counts from the scheduled time. The other figures are those of node 1. No key is removed in the first six
 minutes, so a run needs about fifteen to show a level. The plot needs matplotlib.
 
-The default rate is half of what fills two cores once compactions, sweeps and removals run. A short burst on an empty
-store is about eight times as fast, so it says little about the peak.
+The default rate is half of the rate that saturates two cores once compactions and the removal of expired keys have
+started. A short burst on an empty store is about eight times as fast, so it says little about the sustainable rate.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from quorate.base.errors import QuorateError
 
 TICK_S = 0.001
 TIMEOUT_MS = 30_000
-"""Long, so that a slow put counts in the latency, and not as a failure."""
+"""The time limit of a put. It is long, so that a slow put shows up as latency and not as a failure."""
 IN_FLIGHT_MAX = 20_000
-"""A put that would exceed this counts as failed."""
+"""The limit on puts in flight. A put that would exceed it counts as failed."""
 CURVES = {"keys": "keys on disk", "disk_mib": "MiB on disk", "memory_mib": "MiB of memory", "p99_ms": "p99, ms"}
 
 Sample = dict[str, float]
@@ -132,7 +132,7 @@ def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: flo
 
 
 def summarise(samples: list[Sample]) -> None:
-    """Compare the last two thirds of the run: a figure has levelled off if they are about equal."""
+    """Print each metric's maximum in each third of the run. It has levelled off if the last two are about equal."""
     third = len(samples) // 3
     for name, title in CURVES.items() if third else ():
         highest = [max(one[name] for one in samples[part * third : (part + 1) * third]) for part in range(3)]

@@ -47,7 +47,7 @@ class Hosts:
         self._path = path
         self.addresses: dict[int, str] = {}
         self.options: dict[int, Sequence[str]] = {}
-        """More options of `quorate start`, by host."""
+        """Additional options of `quorate start` for each host."""
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def start(self, hosts: Sequence[int], option: str, others: Sequence[int]) -> None:

@@ -57,7 +57,7 @@ class RegionalCluster(Hosts):
 
     @contextmanager
     def client(self, region: str) -> Iterator[quorate.Client]:
-        """A client of a region, for use by this thread within the context."""
+        """Yield a client in `region`. Use it only on this thread, inside the `with` block."""
         with (
             self.net.among_clients(region),
             quorate.connect(self.seeds(region), SECRET, timeout_ms=CLIENT_TIMEOUT_MS) as client,
@@ -79,7 +79,7 @@ class RegionalCluster(Hosts):
         return Snapshot(self.data(host) / "store" / "rocksdb")
 
     def record_bytes(self, region: str, more_than: int) -> int:
-        """The median size of records with values of at least so many bytes: keys, values and clocks."""
+        """Return the median stored size (key, value and clock) of the records larger than `more_than` bytes."""
         store = self._store(self.net.hosts(region)[0])
         try:
             sizes = [len(key) + len(stored) for key, stored in store.scan(Space.DATA, b"", _END)]
@@ -109,7 +109,7 @@ def _digests(store: Snapshot) -> Iterator[tuple[bytes, int]]:
 
 
 def count_differing(stores: Sequence[Iterator[tuple[bytes, int]]]) -> int:
-    """Each store lists (key, digest) in the order of keys."""
+    """Count the keys that differ or are missing in some store. Each store yields (key, digest) pairs in key order."""
     differing = 0
     for _, copies in groupby(merge(*stores), key=itemgetter(0)):
         digests = [digest for _, digest in copies]
@@ -121,7 +121,7 @@ class RegionalLoad:
     """A `quorate bench` in each region at the same time, which uses the nodes of its region."""
 
     def __init__(self, cluster: RegionalCluster, regions: Sequence[str], bucket: str, *options: str) -> None:
-        """Each region has a bucket of its own, whose name begins with `bucket`."""
+        """Start the load generators. Each region uses its own bucket, whose name begins with `bucket`."""
         self._cluster = cluster
         self._bucket = bucket
         self._running: dict[str, tuple[subprocess.Popen[bytes], IO[bytes]]] = {}

@@ -33,18 +33,18 @@ from quorate_testing.trials.regional_network import RegionalNetwork, Traffic, pa
 
 P99_AIM_MS = 10
 LAG_AIM = 2.0
-"""The limit, as a multiple of the one-way latency."""
+"""The target for the median replication lag, as a multiple of the one-way latency between the regions."""
 TRAFFIC_AIM = 1.2
-"""The limit for each remote region, as a multiple of the record's size."""
+"""The target for the traffic that one put causes with each remote region, as a multiple of the record's size."""
 EQUAL_AIM_S = 300
 VALUE_BYTES = 1000
 SAMPLES = 100
 MARKER_TIMEOUT_S = 30
 KEYS = 2000
-"""The keys that the clients of one region use, except in the step `membership`."""
+"""The number of keys that the clients of one region use, except in the step `membership`."""
 MIXED = ("--workload", "mixed", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES))
 ENDLESS = (*MIXED, "--concurrency", "8", "--seconds", "7200", "--windows", "1")
-"""Eight requests at a time write the keys first."""
+"""Options for a load that runs until it is stopped. It first writes its keys, eight at a time."""
 
 
 class Bench:
@@ -65,7 +65,7 @@ class Bench:
         return quick if self.quick else full
 
     def rate_of_region(self) -> str:
-        """Half of what the machine can carry, divided among all regions."""
+        """Return the request rate for one region: half of the machine's peak rate, divided among all regions."""
         if not self.rate:
             load = RegionalLoad(self.cluster, self.regions, "speed", *MIXED, "--concurrency", "16", "--seconds", "8")
             saturation = sum(lines[-1]["ops_per_s"] for lines in load.finish(60).values())
@@ -125,12 +125,12 @@ def traffic(bench: Bench) -> None:
     idle = measure_traffic(cluster, others, lambda: time.sleep(seconds))
     puts = ("--workload", "put", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES), "--warm-up", "0")
     load = ("--concurrency", "8", "--rate", "300", "--seconds", str(seconds))
-    count = KEYS  # Each key is written once before.
+    count = KEYS  # The load generator writes each key once before it starts counting.
 
     def put() -> None:
         nonlocal count
         count += RegionalLoad(cluster, [source], "traffic", *puts, *load).finish(60 + seconds)[source][-1]["count"]
-        time.sleep(1)  # The last writes arrive.
+        time.sleep(1)  # Let the last writes reach the other regions.
 
     busy = measure_traffic(cluster, others, put)
     record_bytes = cluster.record_bytes(source, VALUE_BYTES)
@@ -159,7 +159,7 @@ def measure_traffic(
 
 
 def outage(bench: Bench) -> None:
-    """A region is cut off while clients on both sides write."""
+    """Cut off one region while clients on both sides write."""
     cluster, lost = bench.cluster, bench.regions[-1]
     rate = bench.rate_of_region()
     load = RegionalLoad(cluster, bench.regions, "outage", *ENDLESS, "--check", "--rate", rate)
@@ -198,7 +198,7 @@ def write_before(cluster: RegionalCluster) -> None:
 
 
 def write_during(cluster: RegionalCluster, lost: str) -> None:
-    """Both sides write the same keys, and each deletes some that the other still has."""
+    """Write the same keys on both sides of the outage, and on each side delete keys that the other still has."""
     for region, deleted in ((cluster.net.regions[0], "deleted-here"), (lost, "deleted-there")):
         with cluster.client(region) as client:
             samples = client.bucket("samples")
@@ -219,7 +219,7 @@ def wrong_samples(cluster: RegionalCluster, region: str, lost: str) -> int:
 
 
 def membership(bench: Bench) -> None:
-    """A region is added to a cluster with data, and removed, while clients in the others write."""
+    """Add a region to a cluster with data, and remove it again, while clients in the other regions write."""
     cluster, old, new = bench.cluster, bench.regions, bench.cluster.net.regions[-1]
     keys = ("--keys", str(bench.keys), "--value-bytes", "200")
     began = time.monotonic()

@@ -48,7 +48,7 @@ def call(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
 
 
 def key(number: int) -> dict[str, Any]:
-    """Ten items share a partition key."""
+    """Return the primary key of item `number`. Each partition key has ten items."""
     return {"pk": {"S": f"p{number // 10}"}, "sk": {"N": str(number)}}
 
 
@@ -158,7 +158,7 @@ async def time_queries(addresses: list[str], items: int) -> None:
 
 
 async def time_stream(addresses: list[str], count: int) -> None:
-    """From sending a put until a reader at another node has its record, while all clients write."""
+    """Measure the time from a put until a reader at another node gets its stream record, while all clients write."""
     delays: list[float] = []
 
     async def write(client: int) -> None:

@@ -31,11 +31,11 @@ from benchmarks.shared.local_nodes import cpu_s, free_base_port, say, say_table
 from benchmarks.shared.node_profile import profile
 
 QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1), "BullMQ": ("bullmq_jobs.mjs", 5)}
-"""Each program, and the factor for its number of jobs."""
+"""Maps each job queue to the program that runs it, and to the factor by which it multiplies `--jobs`."""
 BLOCKS_S = 0.01
-"""Time for a pop to begin waiting."""
+"""How long to wait before a push, so that the worker's BLPOP is already blocked."""
 SETTLES_S = 1.2
-"""Time for the nodes to remove the marks of the last transactions."""
+"""How long to wait after a run, so that the processor time includes the nodes' clean-up of the last transactions."""
 
 
 class Server(NamedTuple):
@@ -51,7 +51,7 @@ class Server(NamedTuple):
 
 @contextmanager
 def redis_server(folder: Path) -> Iterator[int]:
-    """Run Redis, and yield its port. redis-check-rdb is the server under another name."""
+    """Run Redis, and yield its port. Falls back to redis-check-rdb, which is the same binary as redis-server."""
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if program is None:
         raise SystemExit("redis-server is not installed")
@@ -68,7 +68,7 @@ def redis_server(folder: Path) -> Iterator[int]:
 
 
 def wake_times_ms(ports: list[int], count: int) -> list[float]:
-    """From the start of a push until the blocked worker has the element, for all pairs of nodes in turn."""
+    """Return `count` times from the start of a push until a blocked worker has the element, over all pairs of nodes."""
     workers, producers = [[Connection(host="127.0.0.1", port=port) for port in ports] for _ in range(2)]
     times_ms = []
     for turn in range(count):
@@ -97,7 +97,7 @@ def workers(program: str, ports: list[int]) -> Iterator[JobQueue]:
 
 
 def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]:
-    """Jobs a second, from the first that is added until the last has run, and the processor ms of `pids` for each."""
+    """Run `jobs` jobs. Return the jobs per second, and the milliseconds of processor time that `pids` used per job."""
     began_s, used_s = time.perf_counter(), sum(map(cpu_s, pids))
     queue.add(jobs)
     queue.wait_for_jobs()
@@ -116,7 +116,8 @@ def measure(title: str, servers: dict[str, Server], options: argparse.Namespace)
     program, factor = QUEUES[title]
     jobs = factor * options.jobs
     with ExitStack() as stack:
-        # With one port, the warm-up waits for only one worker. So Redis is first: the others start in the meantime.
+        # Start Redis's workers first. Their warm-up waits for only one of them, as they share a port, so the other two
+        # finish starting while Quorate's workers warm up.
         queues = {name: stack.enter_context(workers(program, servers[name].ports)) for name in reversed(servers)}
         rounds = [
             {name: run_jobs(queues[name], jobs, server.pids) for name, server in servers.items()}

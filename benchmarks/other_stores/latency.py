@@ -35,7 +35,7 @@ CONTENDERS: Final = (
 PERCENTILES: Final = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
 OVERLOADED_MS: Final = 100
 FAILED_MS: Final = 10_000
-"""The latency that a failed request counts as: the load generator's timeout."""
+"""The latency that is recorded for a failed request, which is the load generator's timeout."""
 WARM_UP_S: Final = 0.3
 
 
@@ -48,7 +48,7 @@ class Turn(NamedTuple):
 
 
 Curves = dict[str, dict[int, list[Turn]]]
-"""The turns of each contender at each rate."""
+"""The results of all rounds, by contender and then by rate."""
 
 
 def main() -> None:

@@ -174,7 +174,7 @@ def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
         data.mkdir(parents=True)
         (data / "logback.xml").write_text(LOGBACK)
         settings = cassandra_settings(data, host, base, number * (2**64 // count) - 2**63 + 1)
-        (data / "cassandra.yaml").write_text(json.dumps(settings))  # JSON is YAML.
+        (data / "cassandra.yaml").write_text(json.dumps(settings))  # Any JSON document is valid YAML.
         properties = {
             "cassandra.config": f"file://{data}/cassandra.yaml",
             "cassandra.storagedir": data,
@@ -225,7 +225,7 @@ def cassandra_settings(data: Path, host: str, base: int, token: int) -> dict[str
 
 
 def start(command: Command, folder: Path, stack: ExitStack, preload: str = "") -> subprocess.Popen[bytes]:
-    """Start a node that is stopped with the stack."""
+    """Start a node's process, which is stopped when `stack` closes."""
     with (folder / "log").open("wb") as log:
         environment = {**os.environ, "LD_PRELOAD": preload}
         process = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)

@@ -76,7 +76,7 @@ IDLE_WAIT_S: Final = 5
 WINDOW_S: Final = 15
 LEVEL_WINDOWS: Final = 3
 LEVEL_GAIN: Final = 1.05
-"""A rate is level when the median of the last windows is less than this multiple of the median of those before."""
+"""Warm-up is over when the median rate of the last windows is below this multiple of that of the windows before."""
 
 
 def main() -> None:
@@ -138,7 +138,7 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
 
 
 def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: dict[str, int]) -> None:
-    """Send puts and gets in turn until both rates are level: Java compiles the code while it runs."""
+    """Send puts and gets in turn until both rates stop rising, which gives Java's JIT compiler time to work."""
     rates: dict[str, list[float]] = {phase: [] for phase in contender.phases}
     for _ in range(int(seconds_max / WINDOW_S)):
         for phase, found in rates.items():
@@ -166,7 +166,7 @@ def pin_if_faster(contender: Contender, cluster: Cluster, seconds: float, sizes:
 
 
 def pin(cluster: Cluster, pinned: bool) -> None:
-    """Give all threads of each node one core, in turn, or all cores."""
+    """If `pinned`, pin each node to one core, chosen round-robin. Otherwise let every node use all cores."""
     cores = sorted(os.sched_getaffinity(0))
     for number, pid in enumerate(cluster.pids):
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -206,7 +206,7 @@ def wait_until_idle(clusters: dict[str, Cluster]) -> None:
 
 
 def memory_mib(pid: int) -> float:
-    """Memory that the kernel cannot take back: without files that are mapped."""
+    """Return the process's anonymous resident memory. Mapped files are left out, as the kernel can evict them."""
     status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("RssAnon:")[2].split()[0]) / 1024
 

@@ -1,4 +1,4 @@
-"""A bare quorum store with its load generator: the least that three copies cost in Python on this machine.
+"""A minimal quorum store with a load generator: a lower bound on the cost of three replicas in Python on this machine.
 
     python -m benchmarks.request_cost.bare_store [--concurrency 64] [--seconds 10] [--value-bytes 1000] [--keys 20000]
 
@@ -42,7 +42,7 @@ NODE_LIFETIME_S = 600
 
 
 class Framed(asyncio.Protocol):
-    """Length-prefixed frames, each a list of messages. Everything sent in one turn leaves as one frame."""
+    """Exchanges length-prefixed frames. All messages sent in one iteration of the event loop share one frame."""
 
     def __init__(self, on_message: Callable[[Framed, Any], None]) -> None:
         self.on_message = on_message
@@ -92,7 +92,7 @@ class Operation:
 
 
 class Node:
-    """Coordinator and replica. Every node stores every key."""
+    """A node, which acts as both coordinator and replica. Every node stores every key."""
 
     def __init__(self, index: int, port: int, folder: str) -> None:
         options = Options(raw_mode=True)
@@ -111,7 +111,7 @@ class Node:
         for other in range(N):
             if other != self.index:
                 self.peers.append(await connect(lambda: Framed(self.on_reply), peer_port + other))
-        # Last, so that no request arrives before the peers are connected.
+        # Open the client port last, so that no request arrives before the peers are connected.
         await self.loop.create_server(lambda: Framed(self.on_client), HOST, self.port + self.index)
         await asyncio.sleep(NODE_LIFETIME_S)
 

@@ -40,9 +40,9 @@ SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_000, 10_000
 LARGE_RATE = 1_000
 """The rate at which large values are compared with small ones."""
 SETTLES_S = 0.15
-"""A pause before each turn, in which the nodes finish the last one and accept the new connections."""
+"""A pause before each measurement, in which the nodes finish the previous one and accept the new connections."""
 MIX_FACTOR = 1.15
-"""A mix costs more than the average of its parts. Earlier runs with half SETs and half GETs gave this factor."""
+"""The factor by which a mix of SETs and GETs costs more than the average of both, measured with half of each."""
 ERROR_MAX = 0.3
 BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "conflicts=none": {"conflicts": "none"}}
 SHARES_OF_PEAK = {"a tenth": 0.1, "half": 0.5}
@@ -94,7 +94,10 @@ def main() -> None:
 
 
 def predict_cores(points: Points, mix: Workload, rate: float) -> float:
-    """Interpolate both columns at the total rate, add the cost of the megabytes, and weight them by their shares."""
+    """Predict the cores that `mix` needs at `rate`, as the weighted average of a pure SET and a pure GET load.
+
+    Each of the two is interpolated from the table at the total rate, and the cost of the transferred bytes is added.
+    """
     megabytes = rate * mix.value_bytes / 1e6
     columns = {Workload(mix.bucket, 1): mix.writes, Workload(mix.bucket, 0): 1 - mix.writes}
     return MIX_FACTOR * sum(
@@ -104,7 +107,7 @@ def predict_cores(points: Points, mix: Workload, rate: float) -> float:
 
 
 def curve_of(points: Points, column: Workload) -> list[Point]:
-    """Return a column of the table: the rates that are below its peak, and the peak."""
+    """Return the cores that one workload uses at each measured rate below its peak, and at the peak."""
     peak = points[column, "peak"]
     return [*(Point(rate, points[column, rate].cores) for rate in RATES if rate < peak.rate), peak]
 

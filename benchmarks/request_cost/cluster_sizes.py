@@ -75,7 +75,7 @@ def main() -> None:
 
 
 def cases(owners: Sequence[int], depth: int, rounds: int) -> Iterator[tuple[str, Rounds]]:
-    """Each case's name and requests. `owners` has the first replica of each partition."""
+    """Yield the name and the requests of each case. `owners` has the first replica of each partition."""
     rng = random.Random(0)
     routed = keys_by_node(owners, depth * rounds, rng)
     mixed = rng.sample(list(itertools.chain(*routed)), len(routed) * depth * rounds)
@@ -87,7 +87,7 @@ def cases(owners: Sequence[int], depth: int, rounds: int) -> Iterator[tuple[str,
 
 
 def keys_by_node(owners: Sequence[int], count: int, rng: random.Random) -> list[list[str]]:
-    """`count` keys for each node, in random order, spread evenly over the partitions that it owns."""
+    """Return `count` keys for each node, in random order, spread evenly over the partitions that it owns."""
     names = (f"plain:{number}" for number in itertools.count())
     unused: defaultdict[int, list[str]] = defaultdict(list)
 
@@ -139,12 +139,13 @@ def measure(size: int, depth: int, folder: Path) -> None:
 
 
 def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
-    """Write every key through each of its coordinators, and leave the clocks standing still.
+    """Write every key through each of its coordinators, and then freeze the nodes' clocks.
 
-    The node under callgrind was slow while the clocks ran, so reads would avoid it. A few ticks after these writes,
-    which take no time, all peers count as equally near.
+    While the clocks ran, the node under callgrind looked slow, so reads would avoid it. These writes take no time on
+    the frozen clocks, so a few ticks later all peers have the same estimated latency.
     """
-    for client, sent in zip(clients, loads[0][0], strict=True):  # A new cluster's first writes may need its timers.
+    # Send the first writes while the clocks still run, because a new cluster may need its timers for them.
+    for client, sent in zip(clients, loads[0][0], strict=True):
         client.exchange(sent)
     instructions.set_clocks(folder, instructions.COUNT_RATE)
     time.sleep(2)
@@ -173,7 +174,8 @@ class CountedCluster(SmallCluster):
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         frame = (sender, target, self.world.now_ms)
-        # A new node repeats this question to all peers at each connection, and here all connect at the same instant.
+        # Drop repeats of `RecoveryQuestion`. A new node sends it to all peers whenever one connects, and here all peers
+        # connect at the same instant.
         if type(message) is not RecoveryQuestion or frame not in self.counted_frames:
             self.counted_frames.add(frame)
             super().transmit(sender, target, message)

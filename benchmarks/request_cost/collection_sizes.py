@@ -32,7 +32,7 @@ SMALL = 100
 MEMBERS_PER_WRITE = 1_000
 ROUNDS = 3
 IDLE_S = 6
-"""Longer than a node waits before it removes replaced pages."""
+"""An idle period that is longer than a node's delay before it removes replaced pages."""
 SETTLING_S_MAX = 90
 BUCKETS = ("siblings", "none")
 VALUE = "value"
@@ -55,7 +55,7 @@ def member(number: int) -> str:
 
 
 def fill(size: int, count: Callable[[], object], add: Callable[[range], object]) -> None:
-    """A write may time out on a busy machine, so each one continues from what is there."""
+    """Fill a collection to `size` members. The size is read before each write, because a write may time out."""
     failures = 0
     while True:
         try:
@@ -71,7 +71,7 @@ def fill(size: int, count: Callable[[], object], add: Callable[[range], object])
 
 
 def fill_all(address: str, members: int) -> None:
-    """Keys with different coordinators fill faster side by side."""
+    """Fill all collections concurrently, which is faster because they have different coordinators."""
 
     def fill_one(key: str, size: int) -> None:
         with connect(address) as redis:
@@ -113,7 +113,7 @@ def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
 
 
 def compare(nodes: Nodes, name: str, steps: list[Callable[[], object]], seconds: float) -> None:
-    """`steps`: on the small collection, and on the large one."""
+    """Print a command's latency and processor time. `steps` run it on the small and on the large collection."""
     times: list[list[float]] = [[], []]
     spent_s = [0.0, 0.0]
     for _ in range(ROUNDS):
@@ -180,7 +180,7 @@ def wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
     with ThreadPoolExecutor(1) as pool, connect(nodes.address(2)) as second, connect(nodes.address(3)) as third:
         while perf_counter() < ends_s:
             woken = pool.submit(work, random.choice((second, third)))
-            sleep(0.02)  # The worker finds the queue empty, and blocks.
+            sleep(0.02)  # Give the worker time to find the queue empty and block.
             pushed_s = perf_counter()
             redis.lpush("none:woken", JOB)
             times.append(1000 * (woken.result() - pushed_s))

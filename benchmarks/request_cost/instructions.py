@@ -51,11 +51,11 @@ VALUE = "v" * 100
 FIELDS = [part for field in range(10) for part in (f"f{field}", VALUE)]
 START_RATE = 0.05
 COUNT_RATE = 0.000001
-"""The speed of the nodes' clocks while they start, and afterwards."""
+"""The speed of the nodes' clocks, relative to real time: `START_RATE` during their start, and this while counting."""
 WAIT_S = 300
 
 Case = Callable[[int, Any], tuple[Any, ...]]
-"""The request for a key's number, given the last reply for this key. Redis's commands have names in upper case."""
+"""Builds a request from a key's number and the last reply for that key. Redis's commands have upper-case names."""
 CASES: dict[str, Case] = {
     "put": lambda key, _: ("KV.PUT", f"plain:{key}", VALUE, *operation(), *limit()),
     "get": lambda key, _: ("KV.GET", f"plain:{key}", *limit()),
@@ -80,7 +80,7 @@ CASES: dict[str, Case] = {
     "HSET, conflicts=none": lambda key, _: ("HSET", f"none:h{key}", "f0", os.urandom(100)),
 }
 APART = ", 16 connections"
-"""Each request has its own connection. In the other cases, all share one."""
+"""The suffix of cases that send each request on its own connection. Other cases use one connection for all."""
 CASES |= {name + APART: CASES[name] for name in ("put", "get")}
 
 
@@ -122,7 +122,7 @@ def main() -> int:
 
 
 def compiled_release(commit: str) -> Path:
-    """A compiled checkout of a release, for the same interpreter."""
+    """Return a checkout of the release `commit`, compiled for this interpreter."""
     folder = ROOT / "build" / "instructions" / commit
     if not (folder / ".compiled").exists():
         say(f"Installing and compiling the release {commit}, which takes a few minutes")
@@ -142,7 +142,7 @@ def check_compiled(python: str) -> None:
 
 
 def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> dict[str, float]:
-    """Instructions of all nodes for one request of each case."""
+    """Return the instructions per request for each case, summed over all nodes."""
     quorate = [python, "-m", "quorate.cli.main"]
     port = free_base_port()
     folder.mkdir(parents=True)
@@ -157,7 +157,8 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
         redis, python, apart = Client(sockets[:1]), Client(sockets[1:2]), Client(sockets[2:])
         redis.wait_connected()
         set_clocks(folder, COUNT_RATE)
-        time.sleep(2)  # One tick under load would make a node time only some of its requests from then on.
+        # Wait until the clocks have stopped. After a tick under load, a node would time only a sample of its requests.
+        time.sleep(2)
         python.exchange([("KV.CLUSTER", "UNORDERED")])
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
         clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in cases}
@@ -172,7 +173,7 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
 
 
 def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
-    """Each side creates its own cluster, so it has its own formats."""
+    """Create a cluster with the command `quorate`, so that each compared release uses its own data formats."""
     up = [*quorate, "up", "--json", "--partitions=16", f"--port={port}", f"--data={folder / 'data'}"]
     with started(up, folder) as process:
         wait_ready(process, folder)
@@ -183,7 +184,7 @@ def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
 
 
 def set_clocks(folder: Path, rate: float) -> None:
-    """The nodes notice it within a second."""
+    """Set the speed of the nodes' clocks to `rate`. The nodes pick up the change within a second."""
     (folder / "clock.new").write_text(f"+0 x{rate:f}\n")
     (folder / "clock.new").replace(folder / "clock")
 
@@ -194,7 +195,7 @@ def under_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
 
 
 def slow_clock(folder: Path) -> list[str]:
-    """The start of a command line whose program follows `set_clocks`."""
+    """Return a command prefix that runs a program under libfaketime, with a clock that `set_clocks` controls."""
     library = next(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1"), None)
     if library is None:
         raise SystemExit("libfaketime is missing")
@@ -230,7 +231,7 @@ def wait_ready(process: subprocess.Popen[bytes], folder: Path) -> None:
 
 
 def send_to_callgrind(nodes: list[subprocess.Popen[bytes]], *command: str) -> None:
-    """Give callgrind a command in each node."""
+    """Send `command` to the callgrind instance of each node."""
 
     def send_to_one(node: subprocess.Popen[bytes]) -> None:
         subprocess.run(["vgdb", f"--pid={node.pid}", *command], capture_output=True, check=True, timeout=WAIT_S)
@@ -279,7 +280,7 @@ def take_turns(nodes: Sequence[subprocess.Popen[bytes]]) -> None:
 
 
 class Client:
-    """Sends the same bytes to both sides. With several connections, it sends one request on each."""
+    """A client that sends the same bytes to both compared releases. With several connections, each gets one request."""
 
     def __init__(self, connections: list[socket.socket]) -> None:
         self._readers = {connection: hiredis.Reader() for connection in connections}
@@ -310,7 +311,7 @@ class Client:
             connection.sendall(b"".join(map(hiredis.pack_command, requests[place :: len(self._readers)])))
 
     def replies(self, requests: list[tuple[Any, ...]], stopped: Sequence[subprocess.Popen[bytes]]) -> list[Any]:
-        """The replies to these requests. The `stopped` nodes get turns until all have come."""
+        """Return the replies to `requests`, and let the `stopped` nodes run in turns until all replies have arrived."""
         replies: dict[socket.socket, list[Any]] = {connection: [] for connection in self._readers}
         deadline = time.monotonic() + WAIT_S
         while sum(map(len, replies.values())) < len(requests):

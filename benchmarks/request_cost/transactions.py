@@ -40,7 +40,7 @@ KEYS_PER_CLIENT = 50
 PIPELINE = 16
 
 Request = Callable[[int, int], list[bytes]]
-"""Returns the commands that a client sends in a turn."""
+"""A function that returns the commands of one request, given the client's number and the request's number."""
 
 
 class Cluster(NamedTuple):
@@ -136,7 +136,10 @@ async def measure(cluster: Cluster, request: Request, clients: int, seconds: flo
 
 
 def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: float) -> list[Figures]:
-    """The medians of each run, and all its errors. A first round creates the keys, and counts only for errors."""
+    """Measure `runs` in interleaved rounds, and return the medians and the total errors of each.
+
+    An additional first round creates the keys, and is left out of the medians.
+    """
     found = [[asyncio.run(measure(*run, seconds, turn)) for run in runs] for turn in range(1 + rounds)]
     return [
         Figures(
@@ -150,7 +153,7 @@ def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: flo
 
 
 def profile_run(title: str, run: tuple[Cluster, Request, int], seconds: float, commands: int = 1) -> None:
-    """`commands`: how many operations a request counts as."""
+    """Profile the nodes during `run`. Each request counts as `commands` operations."""
     profile(title, *run[0], lambda: commands * asyncio.run(measure(*run, seconds, 0)).done)
 
 

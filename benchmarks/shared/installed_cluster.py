@@ -73,7 +73,7 @@ class InstalledCluster:
             if event["event"] == "node":
                 self._pids[event["name"]] = event["pid"]
             if event["event"] == until:
-                # A pipe that nobody reads would fill up.
+                # Keep draining the output, or the pipe would fill up.
                 threading.Thread(target=process.stdout.read, daemon=True).start()
                 return process.pid
         raise SystemExit(f"`quorate {arguments[0]}` has ended; see the logs in {self._path}")

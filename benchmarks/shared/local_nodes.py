@@ -26,7 +26,7 @@ FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))
 
 
 class Nodes:
-    """Nodes 1 to `count` on loopback."""
+    """The processes of a local cluster, numbered from 1 to `count`, which listen on loopback."""
 
     def __init__(self, path: Path, count: int, engine: Any, grace_s: int | None = None, **settings: Any) -> None:
         self.plan = plan_cluster(path, count, free_base_port(count), engine, grace_s=grace_s, **settings)
@@ -49,7 +49,7 @@ class Nodes:
             self._wait_ready(self._processes[number])
 
     def wait_connected(self) -> None:
-        """Wait until every node that runs is connected with all that run."""
+        """Wait until all running nodes are connected to each other."""
         running = [number for number, process in self._processes.items() if process.poll() is None]
         while True:
             document = self.status(running[0])
@@ -123,7 +123,7 @@ class Nodes:
         assert process.stdout is not None
         for line in process.stdout:
             if json.loads(line)["event"] == "ready":
-                # A pipe that nobody reads would fill up.
+                # Keep draining the output, or the pipe would fill up.
                 threading.Thread(target=process.stdout.read, daemon=True).start()
                 return
         raise SystemExit(f"a node did not start; see the logs in {self.plan.path}")

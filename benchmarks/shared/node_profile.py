@@ -21,12 +21,12 @@ LIBRARIES = {
     "bin/python": "interpreter and Python objects",
     "msgspec": "encoding and decoding",
 }
-"""A part of a file's path → its name in the profile."""
+"""Maps a substring of a binary's path to the label under which the profile shows it."""
 _REQUESTS = re.compile(r'^quorate_requests_total\{.*kind="(\w+)".*\} (\S+)$', re.MULTILINE)
 
 
 def profile(title: str, addresses: Sequence[str], pids: Sequence[int], run: Callable[[], int]) -> None:
-    """`run` runs the workload, and returns the number of its operations."""
+    """Print a profile of the nodes during `run`, which runs the workload and returns its number of operations."""
     if shutil.which("perf") is None:
         raise SystemExit("`perf` is not installed (on Debian and Ubuntu: apt install linux-perf)")
     with tempfile.TemporaryDirectory() as folder:

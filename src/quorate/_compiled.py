@@ -88,7 +88,11 @@ CONSTANTS: Final = (
 
 
 def _entry_points() -> dict[str, str]:
-    """Python finds a module in an extension by the last part of its name, so equal last parts need two extensions."""
+    """Map each compiled module to the extension that holds its entry point.
+
+    Python finds the entry point by the last part of the module's name, so modules that share it need separate
+    extensions.
+    """
     seen: Counter[str] = Counter()
     found = {}
     for file in MODULES:
@@ -122,8 +126,8 @@ def run_upon_sources() -> None:
 
 
 def build_path() -> Path:
-    """The folder that a build of these sources, for this Python, has or would have."""
-    # Python's own hash for byte code, because `hashlib` is slow to import.
+    """Return the folder for a build of the current sources with this Python, whether or not it exists."""
+    # Use the hash that Python uses for .pyc files, because `hashlib` is slow to import.
     root, digests = str(PACKAGE_PATH.parent), [EXTENSION_SUFFIXES[0].encode()]
     for name in ("quorate/_compiled.py", HEADER, *MODULES, *CONSTANTS):
         with open(f"{root}/{name}", "rb", buffering=0) as file:  # noqa: PTH123

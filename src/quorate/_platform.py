@@ -160,7 +160,7 @@ def _open_memory_file(path: Path, flags: int) -> int:
 
 
 def _shared_memory() -> Any:
-    """The calls behind `multiprocessing.shared_memory`, whose own class removes the object when the process exits."""
+    """Return the C module behind `multiprocessing.shared_memory`, whose class would remove the object at exit."""
     try:
         return __import__("_posixshmem")
     except ImportError:
@@ -230,7 +230,7 @@ def lower_priority_of_threads(name_prefix: str, niceness: int) -> int:
 def die_with_parent() -> None:
     """Have the kernel kill this process when its parent exits, even while it is stopped by SIGSTOP.
 
-    Other systems cannot, so the caller must also watch a pipe from its parent.
+    Only Linux supports this, so the caller must also watch a pipe from its parent.
     """
     prctl = _c_function("prctl")
     if prctl is not None:
@@ -266,7 +266,7 @@ def deleted_open_file(path: Path) -> Path | None:
     """A path by which a deleted file can be read while this process has it open. None if there is none."""
     with suppress(OSError):
         for descriptor in _DESCRIPTORS.iterdir():
-            with suppress(OSError):  # It was closed in the meantime.
+            with suppress(OSError):  # The descriptor was closed after it was listed.
                 if str(descriptor.readlink()) == f"{path.resolve()} (deleted)":
                     return descriptor
     return None
@@ -312,8 +312,8 @@ def resident_bytes() -> int:
 def use_huge_pages(settings: Path = _HUGE_PAGES) -> int:
     """Move the code and data that this process uses now into huge pages, and return their number. Blocks.
 
-    A request that arrives alone finds the processor's address cache cold, and touches hundreds of small pages. Memory
-    that is mostly unused stays as it is, and so does all of it if the operator has turned huge pages off.
+    On an idle node, a request touches hundreds of small pages, and misses the processor's TLB for them. Memory that is
+    mostly unused is not moved, and nothing is moved if the operator has turned huge pages off.
     """
     import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
 

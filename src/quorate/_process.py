@@ -8,7 +8,7 @@ import sys
 from typing import Final
 
 _GC_THRESHOLDS: Final = (50_000, 50, 100)
-"""Reference counting frees what requests allocate, so the collector only has to find rare cycles."""
+"""High thresholds for the garbage collector: reference counting frees almost everything, and cycles are rare."""
 _REUSED_BYTES: Final = 1024 * 1024
 
 
@@ -20,9 +20,11 @@ def settle_garbage_collector() -> None:
 
 
 def collect_young_objects() -> None:
-    """Collect the youngest generation now. Python starts a collection only when the number of objects grows, but a
-    full page cache frees as many rows as it adds. They would otherwise all wait for one long collection. The
-    collector ignores rows after their first one.
+    """Run the garbage collector on the youngest generation now.
+
+    Python starts a collection only when the number of objects grows, but a full page cache frees as many rows as it
+    adds. New rows would therefore pile up for one long collection. The collector stops tracking a row once it has seen
+    it.
     """
     if gc.isenabled():
         gc.collect(int(gc.get_count()[1] >= gc.get_threshold()[1]))

@@ -18,7 +18,7 @@ from quorate.cli.main import GROUPS, cli
 from quorate.server.configuration import NodeConfiguration
 
 _Option = tuple[str, str]
-"""Its usage and its meaning."""
+"""An option's usage and its help text."""
 _SIGNALS: Final = """
 ## Signals
 
@@ -32,12 +32,12 @@ acknowledged write. |
 """
 _DESCRIBED_ELSEWHERE: Final = {"bench": "../operate/capacity.md#measure-your-cluster", "sim": "../internals/testing.md"}
 _DESCRIBED_IN_FULL: Final = ("get", "status")
-"""The manual explains the other commands, so their sections have only the first paragraph of the help."""
+"""The commands whose whole help is included. The others get only its first paragraph, as the manual explains them."""
 _SHARED_BY_MIN: Final = 3
-"""An option that so many commands have is described once."""
+"""An option that at least this many commands share is described only once."""
 _TAKE_SETTINGS: Final = ("start", "doctor")
 _COMMON: Final = click.command()(node_options(lambda: None))
-"""Has only the options of every command that connects to a cluster."""
+"""A dummy command that has only the options shared by all commands that connect to a cluster."""
 
 
 def page() -> str:
@@ -127,14 +127,14 @@ def _own_options(context: click.Context) -> list[_Option]:
 
 
 def _paragraph(text: str) -> str:
-    """click keeps the layout of a paragraph that starts with a backspace, and so does a code block."""
+    """Format a paragraph of help as Markdown. One that click keeps unwrapped becomes a code block."""
     if text.startswith("\b"):
         return f"```\n{text[1:].strip()}\n```"
     return textwrap.fill(_marked(text), 120, break_on_hyphens=False)
 
 
 def _marked(text: str) -> str:
-    """`text` on one line, with the names of options as code."""
+    """Return `text` on one line, with option names formatted as code."""
     pieces = " ".join(text.split()).split("`")
     pieces[::2] = [re.sub(r"(?<![\w-])--[a-z][a-z-]*( K\b| FILE\b| '')?", r"`\g<0>`", piece) for piece in pieces[::2]]
     return "`".join(pieces)

@@ -47,26 +47,26 @@ _SAMPLE_HEAD = """\
 # Each shows its default, unless it is marked as an example. An empty value means the default in the comment.
 """
 _FIXED_DEFAULTS: Final = {"engine", "partitions", "grace_s", "conflicts"}
-"""These fields are empty until they are set. The first word of the default in their docstring is the real value."""
+"""Settings that are empty by default. Their effective default is the word after "Default:" in the docstring."""
 _EXAMPLES: Final = {"weight": 2, "workers": 4, "cache_bytes_max": 512 << 20, "kv_get_elements": 3}
-"""Numbers whose default depends on the node, so that no value in the file could show it."""
+"""Example values for the sample file, for settings whose default depends on the node."""
 
 
 class Setting(NamedTuple):
-    """One key of the file."""
+    """One setting of the configuration file."""
 
     name: str
     value: Any
     """The field's default. "", 0 and [] may mean that the node chooses."""
     default: str
-    """The node's choice in words, if it makes one."""
+    """A description of the value that the node chooses if the setting is empty."""
     meaning: str
     option: str
     """The option of `quorate start`, if there is one."""
 
 
 def settings() -> list[Setting]:
-    """Every key of the file, in the order in which the code has them."""
+    """Return all settings of the configuration file, in the order of their fields."""
     body = ast.parse(inspect.getsource(NodeConfiguration)).body[0]
     assert isinstance(body, ast.ClassDef)
     options = {option.name: option.opts[0] for option in start_command.params if isinstance(option, click.Option)}
@@ -108,7 +108,7 @@ def sample() -> str:
 
 
 def _sample_value(setting: Setting) -> str:
-    """JSON writes texts, numbers, booleans and lists as TOML does."""
+    """Format a value for the sample file. JSON's strings, numbers, booleans and lists are also valid TOML."""
     if setting.name in _EXAMPLES:
         return f"{_EXAMPLES[setting.name]}  # example"
     if setting.name in _FIXED_DEFAULTS:

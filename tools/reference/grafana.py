@@ -44,7 +44,7 @@ PANELS: tuple[tuple[str, str, tuple[tuple[str, str], ...]], ...] = (
     ("Disk free", "percentunit", (("quorate_disk_free_fraction", _BY_NODE),)),
     ("Ring version", "short", (("quorate_ring_version", _BY_NODE),)),
 )  # fmt: skip
-"""(title, unit, ((expression, legend), …))."""
+"""The dashboard's panels. Each has a title, a unit, and pairs of a query expression and its legend."""
 
 
 def dashboard() -> dict[str, Any]:

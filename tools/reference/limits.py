@@ -20,7 +20,7 @@ _DAY_MS: Final = 86_400_000
 
 
 def _in_units(value: float, units: dict[str, int]) -> str:
-    """`value` in the first unit that divides it."""
+    """Format `value` in the first of `units` that divides it evenly."""
     unit = next(unit for unit, size in units.items() if value % size == 0)
     count = int(value // units[unit])
     return f"{count:,} {unit.removesuffix('s') if count == 1 and len(unit) > 3 else unit}"

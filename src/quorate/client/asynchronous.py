@@ -43,7 +43,7 @@ _RING_POLLS_MAX = 20
 _GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
 """A change of these properties takes effect only when the new replicas have the data."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
-"""The values of the properties that a node leaves out of its reply."""
+"""Default values of properties. A node omits a property from its reply if it has this value."""
 _RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
 _ALWAYS_CONFLICTED = (
     "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
@@ -554,7 +554,8 @@ class Bucket(Generic[Written, Read]):
             return found
         name = {"bucket": found["bucket"]} if "bucket" in found else {}
         for poll in range(_CHANGE_POLLS_MAX):
-            # The nodes abort a change of `conflicts` that lacks a member. Other changes wait for its return.
+            # Stop waiting if a member is down: the change waits for that member to return. A change of `conflicts` is
+            # aborted instead, which is detected below.
             if "conflicts" not in wanted and poll % _POLLS_PER_STATUS == 0 and None in await self._ring_versions():
                 break
             await self._calls.sleep(_CHANGE_POLL_S)
@@ -570,7 +571,7 @@ class Bucket(Generic[Written, Read]):
         return found
 
     async def _wait_for_other_nodes(self) -> None:
-        """Wait briefly until all reachable nodes use one ring. They switch a moment after the first."""
+        """Wait briefly until all reachable nodes use the same ring, since they do not adopt it simultaneously."""
         for _ in range(_RING_POLLS_MAX):
             await self._calls.sleep(_CHANGE_POLL_S)
             if len(await self._ring_versions() - {None}) <= 1:
@@ -586,7 +587,7 @@ class Bucket(Generic[Written, Read]):
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]
-"""The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
+"""A type annotation for typed buckets: `db.bucket(name, type=Cart)` returns a `TypedBucket[Cart]`."""
 
 
 def _check_key_list(keys: Iterable[KeyT], verb: str) -> Iterable[KeyT]:
@@ -651,7 +652,8 @@ def connect(
     from quorate.client.calls.asynchronous import AsyncCalls  # noqa: PLC0415 - the synchronous client needs no asyncio
 
     addresses, login, tls = connection_options(seeds, user, password, ssl)
-    del seeds, password  # Test runners and error trackers show the variables of a traceback.
+    # Hide the password, because test runners and error trackers show the local variables of a traceback.
+    del seeds, password
     timeout_ms = commands.check_timeout(timeout_ms)
     make_calls = partial(AsyncCalls, addresses, login, timeout_ms, tls, region, bool(direct))
     return Connecting(lambda: traced(make_calls(), tracing, trace_keys))

@@ -48,7 +48,8 @@ class _Value:
         self._bucket = bucket
         self._key = key
         self._name = name_of(bucket, key)
-        self._codec = codec.codec if isinstance(codec, Merging) else codec  # Fields have no siblings.
+        # Drop the bucket's merge function, because the fields of a collection never have siblings.
+        self._codec = codec.codec if isinstance(codec, Merging) else codec
 
     def _command(
         self, verb: str, *arguments: bytes, expects: type = int, also: type | None = None, safety: Safety = Safety.READ
@@ -57,7 +58,7 @@ class _Value:
         return Command(verb, head, expects, safety, slot_of_name(self._name), also=also)
 
     async def _run(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
-        """Run `command`, and return its reply as `convert` makes it. Raises `PeerError` if that fails."""
+        """Run `command`, and return `convert(reply)`. Raises `PeerError` if the conversion fails."""
         try:
             reply = await self._calls.execute(command, self._bucket, timeout_ms)
         except OutcomeUnknown as error:
@@ -74,7 +75,7 @@ class _Value:
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 
     async def _change_all(self, verb: str, arguments: list[bytes]) -> int:
-        """Change the members in `arguments`. If there are none, nothing is sent."""
+        """Run the write command `verb` with `arguments`, and return its count. Without arguments, send nothing."""
         return await self._run(self._command(verb, *arguments, safety=Safety.REPEATABLE), int) if arguments else 0
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:

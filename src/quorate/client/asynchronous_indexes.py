@@ -18,7 +18,7 @@ from quorate.interface.feeds import POLL_MS, Repeats
 
 T = TypeVar("T")
 Page = tuple[list[T], str]
-"""Entries, and the cursor of the next page."""
+"""One page of a listing: its entries, and the cursor of the next page."""
 Value = str | bytes | int | float | Decimal
 """The types of value with which a query can compare an indexed field."""
 _POLL_S: Final = 0.1
@@ -212,7 +212,8 @@ class Changes:
         """Wait at a node for the next change. False if that fails, as it does with Quorate 0.10."""
         arguments = [self._bucket, b"WAIT", b"%d" % _WAIT_MS, *[b"PARTIAL"] * self._partial]
         try:
-            # An attempt gets an eighth of the time limit (`Router.attempt_ms`), and must outlast the wait.
+            # Use a long time limit: one attempt gets only an eighth of it (`Router.attempt_ms`), and must outlast the
+            # wait.
             await waiter.execute(listing_command("KV.CHANGES", arguments, 1, self.cursor), self._bucket, 12 * _WAIT_MS)
         except QuorateError:
             return False

@@ -24,7 +24,7 @@ from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
 _OWN_WRITES_MAX: Final = 4
-"""How often a holder retries after finding one of its own writes in the lock that it had believed to have failed."""
+"""How often a holder retries if its write conflicts with one of its own earlier writes that seemed to fail."""
 
 
 class Lock:

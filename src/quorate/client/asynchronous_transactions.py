@@ -31,7 +31,7 @@ class Transaction:
         self._calls = calls
         self._time = time
         self._snapshot = snapshot
-        """The keys' values as returned with the previous run's conflict, which therefore need not be read again."""
+        """The values that the previous run's failed commit returned. This run need not read those keys again."""
         self._reads: Replies = {}
         self._writes: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
@@ -114,7 +114,7 @@ class TransactionBucket(Generic[Written, Read]):
         if reply is None:
             reply = await transaction._execute(commands.get_command(self._name, key, None), self._name)
             transaction._check_open()
-        # Of two concurrent reads of a key, the first counts.
+        # If the transaction reads a key twice concurrently, both reads return the reply that arrived first.
         return got_of_reply(transaction._reads.setdefault(name, reply), codec, key)
 
     async def put(

@@ -29,7 +29,7 @@ class Blocking(Generic[Inner]):
 
     def __init_subclass__(cls) -> None:
         """Copy the docstrings of the wrapped class and its methods."""
-        if Blocking not in cls.__bases__:  # A user's subclass.
+        if Blocking not in cls.__bases__:  # Leave an application's own subclass unchanged.
             return
         (wrapped,) = get_args(vars(cls)["__orig_bases__"][0])
         cls.__doc__ = wrapped.__doc__
@@ -108,7 +108,7 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as end:
-        if end.value.__class__ is dict:  # `put_many` returns its errors.
+        if end.value.__class__ is dict:  # `put_many` returns errors in a dict, and their `retry()` must block too.
             for outcome in end.value.values():
                 if outcome.__class__ is OutcomeUnknown:
                     _block_on_retry(outcome)
@@ -117,7 +117,8 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
         _block_on_retry(error)
         raise
     except RuntimeError as error:
-        if str(error) == "coroutine raised StopIteration":  # Python has wrapped the error of the caller's function.
+        # Python wraps a StopIteration from the caller's function in a RuntimeError, so unwrap it.
+        if str(error) == "coroutine raised StopIteration":
             raise cast(StopIteration, error.__cause__) from None
         raise
     raise AssertionError("the coroutine has awaited something other than `Calls`")
@@ -129,6 +130,6 @@ def _block_on_retry(error: OutcomeUnknown) -> None:
 
 
 def _repeat(repeat: Callable[[float | None], Any], timeout_ms: float | None) -> Any:
-    # `repeat` blocks already if its error came from a call that the function of an update or transaction has made.
+    # `repeat` is already blocking if the error came from a call inside the callback of an update or a transaction.
     result = repeat(timeout_ms)
     return finish(result) if isinstance(result, Coroutine) else result

@@ -267,7 +267,7 @@ class Bucket(Blocking[aio.Bucket], Generic[Written, Read]):
 
 
 TypedBucket: TypeAlias = Bucket[Written, Written | None]
-"""The annotation for the result of `db.bucket(name, type=Cart)` is `TypedBucket[Cart]`."""
+"""A type annotation for typed buckets: `db.bucket(name, type=Cart)` returns a `TypedBucket[Cart]`."""
 
 
 def connect(
@@ -284,7 +284,8 @@ def connect(
 ) -> Client:
     """Connect to a cluster through `seeds` ("host:port,host:port"), of which at least one must answer."""
     addresses, login, tls = connection_options(seeds, user, password, ssl)
-    del seeds, password  # Test runners and error trackers show the variables of a traceback.
+    # Hide the password, because test runners and error trackers show the local variables of a traceback.
+    del seeds, password
     calls = SyncCalls(addresses, login, commands.check_timeout(timeout_ms), tls, region, bool(direct))
     calls = traced(calls, tracing, trace_keys)
     calls.start()

@@ -81,7 +81,7 @@ class TypedCodec:
         return TypedCodec, (self._kind,)
 
     def encode(self, value: Any) -> tuple[bytes, str]:
-        # If all fields have defaults, the JSON of another class would be accepted as this one.
+        # Check the class explicitly: if all its fields have defaults, the JSON of any other class would validate too.
         if self._is_record and not isinstance(value, self._kind):
             raise CallerError(f"this bucket stores values of type {self._name}, not {type(value).__name__}")
         try:
@@ -96,7 +96,7 @@ class TypedCodec:
         return data, JSON_TYPE
 
     def encode_over(self, value: Any, siblings: list[bytes]) -> bytes:
-        """Encode `value` with the fields of `siblings` that the type lacks. Raises `WrongType` if it cannot."""
+        """Encode `value`, keeping the fields of `siblings` that the type lacks. Raises `WrongType` if it cannot."""
         data, _ = self.encode(value)
         changed = [(stored, known) for stored in siblings if (known := self._reencode(stored)) != stored]
         if not changed:
@@ -117,7 +117,7 @@ class TypedCodec:
         if not self._add(fields, new, meaning):
             if self._reencode(data) != meaning:
                 raise refusal(fields[0].path, "a validator of this type changes the value on every read")
-            # If adding the field changes the value, the type knows it under another name, and it would undo the update.
+            # Drop any field that changes the decoded value. It is an alias of a known field, and would undo the update.
             fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
         check_agreement(fields)
         return msgspec.json.encode(new)

@@ -1,8 +1,8 @@
 """Lets `update` keep the stored JSON fields that a bucket's type lacks, such as those of a newer application.
 
-The functions compare three documents: `stored`, `known` (what is left of it after a trip through the type), and `new`
-(the result of the update). A field follows its object. Objects are matched by their path, and in a list by their known
-fields, because positions shift. If that leaves any doubt, the update is refused.
+The functions compare three documents: `stored`, `known` (`stored` after the type has decoded and encoded it), and `new`
+(the result of the update). An unknown field is copied to the matching object in `new`. Objects are matched by their
+path, and in a list by their known fields, because positions shift. If a match is ambiguous, the update is refused.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def unknown_fields(stored: Any, known: Any, new: Any, path: str = "$") -> Iterat
 
 
 def check_agreement(fields: list[Field]) -> None:
-    """Refuse siblings that differ in an unknown field. Only a merge function that knows it can combine them."""
+    """Refuse siblings that differ in an unknown field, because the merge function cannot see that field."""
     first: dict[tuple[int, str], Any] = {}
     for field in fields:
         if first.setdefault((id(field.owner), field.name), field.value) != field.value:
@@ -65,7 +65,7 @@ def _in_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> 
 
 
 def _pairs(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any, Any]]:
-    """Yield each stored item with its known form. A set changes their order."""
+    """Pair each item of `stored` with its counterpart in `known`. The order may differ if the type uses a set."""
     whole = set(map(_fingerprint, known))
     for index, item in enumerate(stored):
         if _fingerprint(item) in whole:

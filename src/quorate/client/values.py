@@ -34,7 +34,7 @@ class Codec(Protocol):
 
 
 class Merging:
-    """The codec of a bucket that has a `merge` function, which it carries to each `Got`."""
+    """Wraps a bucket's codec together with its `merge` function, so that each `Got` can merge its siblings."""
 
     def __init__(self, codec: Codec | None, merge: Callable[[Any, Any], Any]) -> None:
         self.codec = codec
@@ -256,7 +256,7 @@ def got_of_reply(reply: list[Any], codec: Codec | None, key: object = None) -> G
 
 
 def not_met(verb: str, reply: list[Any], codec: Codec | None, key: object = None) -> ConditionNotMet:
-    """The error for a conditional write that was answered with what the key holds."""
+    """Return the error for a write whose condition was not met. `reply` has the key's current values."""
     got = got_of_reply(reply, codec, key)
     found = "something else" if got else "nothing"
     return ConditionNotMet(f"{verb} was not done, because its condition is not met: the key holds {found}", got)
@@ -270,7 +270,7 @@ def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
     if len(got) > 1 and merge is not None:
         merged = reduce(merge, [sibling.value for sibling in got.siblings])
         if merged is None and all(sibling.value is not None for sibling in got.siblings):
-            # The key would look absent, and an update would then replace all its values.
+            # None would make the key look absent, and an update would then replace all its values.
             raise CallerError("the merge function returned None: return the merged value")
         return merged
     return got.value

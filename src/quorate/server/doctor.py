@@ -304,7 +304,7 @@ def check_names(
                 "problem",
                 f"{host} resolves to {here} on this host, so other machines cannot connect. {remedy}",
             )
-    # A name may lead to this machine's loopback here, and to its address elsewhere.
+    # Check the advertised name, not its address: a name may resolve to loopback only on this machine.
     if is_loopback(split_address(told["peer"])[0]):
         remote = [address for address in others if not is_loopback(split_address(found[address])[0])]
         if remote:

@@ -101,7 +101,7 @@ FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_
 log = logging.getLogger("quorate.server")
 
 _HUGE_PAGES_AFTER_MS = 2_000
-"""Late enough that the start does not wait for it."""
+"""The delay before the node moves its memory to huge pages. That blocks, so it must not happen during the start."""
 
 
 def run_node(
@@ -179,7 +179,7 @@ class NodeProcess:
         tls = self._tls = ClientTls.from_configuration(configuration)
         if others and not joins:
             check_membership(others, standing.identity, standing.cluster, peer_tls(configuration), configuration.secret)
-        # The transport binds the peer port later. If it were kept open now, early peers would wait in its queue.
+        # Only check that the peer port is free. If it stayed open until the transport starts, peers would hang on it.
         bind(standing.listen["peer"], "peer").close()
         with bind(standing.listen["client"], "client") as clients, bind(standing.listen["http"], "HTTP client") as web:
             for warning in standing.warnings:
@@ -268,7 +268,7 @@ class NodeProcess:
         recorder = _record_activity(node, resp, http, backups)
         lag = LoopLag(node.ports)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
-        # These block the event loop, so they run before peers can send requests.
+        # Tune the collector and the allocator before peers can send requests, because both block the event loop.
         settle_garbage_collector()
         settle_allocator()
         transport.set_members(node.ring().members, node.ring().departed)
@@ -296,9 +296,11 @@ class NodeProcess:
             node.ports.tasks.add("write-throttle", partial(follow_backlog, node, self._store.write_backlog), 0)
 
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
-        """Keep older programs away from the directory and the peer port, before anything of a new level is written.
+        """Make older releases refuse the directory and the peer port, before any data of a new feature level is
+        written.
 
-        The file is written on the event loop, once for each level: the node's next batch must not overtake it.
+        identity.json is written on the event loop, once for each level, so that the node's next write cannot come
+        first.
         """
         required = self._standing.identity.feature_level
         transport.require_level(required)
@@ -408,8 +410,8 @@ class NodeProcess:
             scheduler,
             logins=logins,
             value_bytes_max=self.configuration.value_bytes_max,
-            # With a low file limit, clients get half of the descriptors and refused ones a quarter, so the store keeps
-            # its share.
+            # With a low limit on open files, clients get half of the descriptors, and connections that are being
+            # refused get a quarter. That leaves enough for the store.
             connections_max=min(CLIENT_CONNECTIONS_MAX, self._files // 2),
             backups=backups,
             memory=node.load.memory,
@@ -530,8 +532,7 @@ class NodeProcess:
         self._stopping.set()
 
     def _stop_withholding(self, buckets: list[bytes]) -> None:
-        """Stop without retiring the directory, so that the operator can still have the withheld `buckets` handed
-        over."""
+        """Stop a removed node that has not handed over `buckets`. Its directory stays usable for a later handover."""
         log.warning(
             "this node was removed as lost, and is stopping. It has handed over all its data except %s, where that "
             "could apply part of a transaction. Those keys stay in %s. To hand them over regardless, start the node "
@@ -545,8 +546,7 @@ class NodeProcess:
         """A member has permanently refused this node: it was removed, or is a copy that runs beside its original."""
         identity = self._standing.identity
         if any(gone.id == identity.node_id for gone in node.ring().departed):
-            # The node has left in the normal way, and a member has closed the last connection before it noticed that
-            # itself.
+            # This node has left normally, but a member refused it before it had noticed its own departure.
             self._on_departed(node)
             return
         log.error("stopping, because %s", reason)
@@ -574,8 +574,8 @@ class NodeProcess:
 
     def _report_peers(self, node: Node) -> None:
         members = [member for member in node.ring().members if member.number != node.self_number()]
-        # Report peers only once the node can serve, because callers wait for this event. Ignore suspicion: it ends
-        # without a change of connections, so no later event would report its end.
+        # Report peers only once the node can serve, because callers wait for this event. Include suspected peers: a
+        # suspicion can end without a change of connections, so no later event would report it.
         connected = [member.name for member in members if node.serves and node.connected(member.number)]
         self._events.emit("peers", connected=connected)
 

@@ -1,4 +1,4 @@
-"""`secret rotate` and `secret show`: the secret that a new node needs to ask to join.
+"""`secret rotate` and `secret show`: manage the cluster secret, which a new node presents when it asks to join.
 
 The secret never passes the client port, so a client password is not enough to learn it. `show` reads it from a member's
 data directory.

@@ -173,7 +173,7 @@ def _new_password(name: str, file: Path | None, ask: bool) -> str:
             chosen = saved_text(file.read_bytes()).partition("\n")[0]
         except (OSError, UnicodeDecodeError) as error:
             cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
-            # The file is not named, because the password itself may have been given here.
+            # The error omits the file name, because the user may have passed the password itself by mistake.
             raise CallerError(f"cannot read --password-file: {cause}") from None
     else:
         chosen = os.environ.get(NEW_PASSWORD, "")

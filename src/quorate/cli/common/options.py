@@ -38,7 +38,7 @@ def _password_of_default(context: click.Context, parameter: click.Parameter, pas
     user = os.environ.get("QUORATE_USER") or DEFAULT_USER
     source = context.get_parameter_source("password")
     if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
-        # Refuse another user's password here, or it would become the password of `default`, who has every right.
+        # QUORATE_PASSWORD is QUORATE_USER's password here. It must not become that of `default`, who has every right.
         raise CallerError(
             f"QUORATE_USER is set, so QUORATE_PASSWORD is the password of {user}, not of the cluster. Unset "
             "QUORATE_USER, or both"

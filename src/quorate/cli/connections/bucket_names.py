@@ -1,5 +1,7 @@
-"""Detects misspelled bucket names. Buckets are never created, so one counts as existing if it has keys or
-properties."""
+"""Detects misspelled bucket names.
+
+Buckets need no creation, so a bucket counts as existing if it has keys or properties.
+"""
 
 from __future__ import annotations
 

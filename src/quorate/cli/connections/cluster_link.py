@@ -4,7 +4,7 @@ The node through which a change was started may be the one that leaves. So the l
 moves to the next one when a node does not respond. Replies carry the ring version, and those of an older ring are
 ignored.
 
-A request that changes something is sent to another node only if it was certainly not done.
+A request that changes state is sent to another node only if the first node certainly did not execute it.
 """
 
 from __future__ import annotations

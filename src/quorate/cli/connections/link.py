@@ -3,7 +3,7 @@
 These commands use only the client's connection and errors, not its routing: fetching the ring costs more than a
 forwarded request, and `--node` must mean exactly that node. If it names several, the first that responds is used.
 
-A command with a time limit retries until then whatever was certainly not done.
+A command with a time limit retries, until that limit, every request that the node certainly did not execute.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Link:
         self._retry_window_ms = patience_ms
         self._connection: Connection | None = None
         self.incomplete = False
-        """True once a listing with PARTIAL has lacked replicas."""
+        """True once a listing with the PARTIAL option has returned a page for which too few replicas answered."""
         self._with_retries(self._connect)
 
     def _choose(self, addresses: str) -> None:
@@ -105,8 +105,8 @@ class Link:
             self.close()
         connection = self._connection or self._connect()
         if len(arguments) > 1 and isinstance(arguments[1], bytes) and arguments[1].startswith(DEFAULT_BUCKET + b":"):
-            # Identify as a current client. Otherwise, a cluster that was upgraded from the first release reads
-            # `default:x` as the key `x`.
+            # Announce that this client is up to date. For old clients, a cluster that was upgraded from the first
+            # release reads the name `default:x` as the key `x`.
             self._ask(connection, ("KV.CLUSTER", "UNORDERED"))
         return self._ask(connection, arguments, write)
 
@@ -233,7 +233,10 @@ class MemberRoute(NamedTuple):
             return link.document(*arguments)
 
     def job(self, start: Sequence[bytes | str], running: Container[str]) -> Iterator[dict[str, Any]]:
-        """Send `start`, and yield the states of that job until one is not `running`. The node paces its replies."""
+        """Start a job with the command `start`, and yield its status until its state is no longer in `running`.
+
+        The loop needs no sleep, because the node delays its replies.
+        """
         with self.link() as link:
             found = link.document(*start)
             while found["state"] in running:
@@ -276,7 +279,8 @@ def node_options(function: F) -> F:
             if code_of(error) is not ReplyCode.NOT_ADMIN:
                 raise
             who = str(error).partition(ReplyCode.NOT_ADMIN.value)[0]
-            name = click.get_current_context().command_path  # The node's error names a request that the user never saw.
+            # Name the command that the user typed, instead of the internal request in the node's error.
+            name = click.get_current_context().command_path
             raise Forbidden(f"`{name}` needs admin rights, which {who} does not have") from None
 
     return cast(F, _node_options(command))

@@ -18,7 +18,7 @@ _PROBE_TIMEOUT_S: Final = 2.0
 
 
 def routed_members(cluster: Cluster) -> list[dict[str, Any]]:
-    """Return the members, each with the field `relayed`, which `Cluster.at` follows."""
+    """Return the members, each with a field `relayed` that makes `Cluster.at` reach it through the --node address."""
     ring = cluster.document("KV.RING")
     with ThreadPoolExecutor(_PROBES_AT_ONCE) as pool:
         relayed = pool.map(partial(_needs_relay, cluster, ring), ring["members"])
@@ -30,7 +30,7 @@ def _needs_relay(cluster: Cluster, ring: dict[str, Any], member: dict[str, Any])
         return False
     if (cluster_id := _probe(cluster.at(member), "KV.CLUSTER")) is not None:
         return bool(cluster_id != ring["cluster_id"].encode())
-    # If the relay fails too, the error of a direct connection explains more.
+    # Test the relay too. If it also fails, connect directly, which gives the more helpful error.
     return _probe(cluster.at({**member, "relayed": True}), "KV.COMPACT", "STATUS") is not None
 
 

@@ -31,7 +31,7 @@ PLANS_MAX = 20
 CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
-"""The values for which a node's reply leaves a property out."""
+"""Default values of properties. A node omits a property from its reply if it has this value."""
 _PROPERTIES = BucketSettings.__struct_fields__
 NOTES = {
     "lww": "Keys that have several siblings keep only the latest one.",

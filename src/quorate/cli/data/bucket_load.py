@@ -194,7 +194,8 @@ class _Loader:
         found = await self.patience.call(partial(self.sink.values, row.key))
         now_ms = time.time() * 1000
         live = [value for value in row.values if not value.expires_ms or value.expires_ms > now_ms]
-        # The cluster may encode a collection differently, and some buckets keep only one of several siblings.
+        # One matching sibling is enough, because some buckets keep only one. A collection only has to exist, because
+        # the cluster may encode it differently.
         return not live or any(
             value.data in found or (found and value.content_type.startswith(COLLECTION_TYPES)) for value in live
         )

@@ -82,7 +82,7 @@ def put_command(
     ones as siblings. An empty --context adds a sibling. If the condition of --if-absent or --if-context is not met,
     nothing is written, and the exit code is 7. In a conflicts=none bucket, --context is such a condition.
     """
-    if ":" in bucket and value is None:  # BUCKET:KEY VALUE
+    if ":" in bucket and value is None:  # The arguments have the form BUCKET:KEY VALUE.
         key, value = None, key
     bucket, key = _bucket_and_key(bucket, key)
     if if_absent and if_context is not None:

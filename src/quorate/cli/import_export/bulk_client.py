@@ -33,8 +33,10 @@ _UNKNOWN_TO_OLD_NODES = (
 
 
 class OldNode(QuorateError):
-    """A node is too old for this command. It is not a `CallerError`, because an import would then reject only one
-    row."""
+    """A node is too old for this command.
+
+    This is not a `CallerError`, because an import would then reject the current row and continue, instead of stopping.
+    """
 
 
 @contextmanager
@@ -96,7 +98,7 @@ class BucketSource:
     _last_key: bytes = b""
 
     async def page(self, cursor: str) -> tuple[list[tuple[str, list[Value]]], str]:
-        """Return some keys with their values, and the next cursor. A key without values must be read with `get`."""
+        """Return a page of keys with their values, and the next cursor. Use `get` for keys that have no values here."""
         # Ask a replica of the partition in which the last page ended: it reads the values from its own disk.
         slot = slot_of_name(canonical_name(self.bucket, self._last_key))
         head = encode(b"KV.SNAPSHOT", self.bucket, b"ROWS", cursor.encode())
@@ -104,7 +106,8 @@ class BucketSource:
         try:
             with old_nodes_refused():
                 following, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
-        except (OldNode, Unavailable):  # The keys alone take less time to list, and every release can list them.
+        # Fall back to listing only the keys, which is faster and works with every release.
+        except (OldNode, Unavailable):
             keys, cursor = await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
             return [(key, []) for key in keys], cursor
         self._last_key = rows[-1][0] if rows else self._last_key
@@ -149,8 +152,8 @@ class BucketSink:
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
         )
-        # A resumed import may send this write again. Nodes recognise a retry of an overwritten value only if its first
-        # attempt was already flagged as repeatable.
+        # Flag the write as repeatable from its first attempt, because a resumed import may send it again. Without the
+        # flag, nodes cannot recognise the retry once the value has been overwritten.
         command.repeated, command.age_ms = True, age_ms
         command = self._with_staged_epoch(_with_arguments(command, *_expiry_option(value.expires_ms)))
         reply: bytes = await self._calls.execute(command, self._bucket, None)

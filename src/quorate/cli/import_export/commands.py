@@ -139,7 +139,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     if isinstance(file, ObjectStore):
         url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
         file = click.get_current_context().with_resource(download_temporarily(file))
-        # The temporary folder will be gone on a resume.
+        # Keep the journal outside the temporary folder, which will be gone when the import is resumed.
         journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
         settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
     with open_saved(file, layout) as source:
@@ -283,7 +283,10 @@ def export_command(
 
 
 def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
-    """Raise `NotFound` if `bucket` may be misspelled, or `file` may be the only copy of its deleted keys. Else warn."""
+    """Handle the export of an empty bucket, which normally gives a warning.
+
+    Raises `NotFound` if `bucket` may be misspelled, or if `file` may be the only copy of its deleted keys.
+    """
     if bucket.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
         raise NotFound("nothing was exported: the table does not exist. Check its name")
     if not has_properties(link, bucket):
@@ -308,7 +311,8 @@ async def _export(
     patience: RetryWindow,
 ) -> int:
     escapes = out.isatty()
-    terminal = sys.stderr.isatty() and not escapes  # A counter would garble lines that go to the terminal.
+    # Show no progress counter if the exported lines go to the terminal, because it would garble them.
+    terminal = sys.stderr.isatty() and not escapes
 
     def on_page(done: int) -> None:
         if terminal:

@@ -82,7 +82,10 @@ def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
 
 
 def _choose_header(rows: list[Header], key_field: str) -> Header | None:
-    """Return the row that names the key column. Rows before it must be shorter, as titles are, or it may be data."""
+    """Return the first row that names the key column and has more fields than every row before it.
+
+    Titles above a header are shorter than the header. After a row of equal width, the match may be ordinary data.
+    """
     widest = 0
     for row in rows:
         width = sum(bool(name.strip()) for name in row.columns)

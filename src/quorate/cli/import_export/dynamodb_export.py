@@ -1,4 +1,4 @@
-"""A whole export of DynamoDB, as `aws s3 sync` has downloaded it.
+"""Reads a complete DynamoDB export, in the folder layout that `aws s3 sync` downloads.
 
     AWSDynamoDB/<export id>/manifest-summary.json    the format, and the number of items
     AWSDynamoDB/<export id>/manifest-files.json      a line for each data file, with its checksum and number of items

@@ -47,7 +47,7 @@ class Value(msgspec.Struct, frozen=True, gc=False):
     expires_ms: int | None = None
     """When the value expires, in Unix milliseconds. 0 means never, and None means that the bucket's `ttl` applies."""
     members_before: int = 0
-    """If this value continues a collection, the number of members on the earlier lines. Otherwise 0."""
+    """For a collection that spans several lines, the number of members on the earlier lines. Otherwise 0."""
     by_bucket: bool = False
     """True if the expiry comes from the bucket's `ttl`, so that later writes renew it."""
 
@@ -178,7 +178,7 @@ def _value_of(line: _Line) -> Value:
 def split_in_two(value: Value) -> tuple[Value, Value] | None:
     """Split the collection in `value` into two parts. Return None if it has only one member, or is invalid.
 
-    Its JSON can have six times the size of its members, and so be too large for one put.
+    A collection's JSON can be six times as large as its members, and so be too large for one put.
     """
     if value.content_type == _HYPERLOGLOG:
         return None

@@ -187,7 +187,7 @@ class WholeExport:
                 return keys
 
     async def _read(self, *arguments: bytes | str | int) -> Any:
-        """Read from the snapshot, and retry while the node is overloaded, since it keeps the snapshot."""
+        """Read from the snapshot. Retry only if the node is overloaded, because it then still holds the snapshot."""
         return await self.patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
 
     def _write_line(self, line: bytes) -> None:

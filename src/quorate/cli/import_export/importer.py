@@ -46,7 +46,7 @@ IN_DOUBT = (
     "left as it is"
 )
 _FIELDS_EXPIRED = "expired"
-"""Stands for the context of a hash whose fields so far have all expired. Its next part begins the hash."""
+"""Used instead of a context if all imported fields of a hash have expired. The next part then creates the hash."""
 _AFTER_REJECTED = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
@@ -175,13 +175,14 @@ class Importer:
                     break
                 rejected += [_rejected(part, _AFTER_REJECTED) for part in parts]
                 parts = []
-            # If the file was split and lacks the first part, the later parts continue what the key already holds.
+            # If the collection's first part was in another file, append the later parts to the key's current value.
             self._first_parts[key] = first or self._first_part_of(rows[0])
             for part in parts:
                 if isinstance(await _put_or_reject(self._put_later_part, part, rejected), Exception):
                     self._first_parts[key] = replace(self._first_parts[key], is_rejected=True)
             if last_begun and last_begun.is_rejected:
-                # The next batch must continue the key's last row, even if an earlier one was stored instead.
+                # The key's last collection was rejected, so the next batch must reject its remaining parts too, even if
+                # an earlier row of the key was stored instead.
                 self._first_parts[key] = last_begun
 
     def _first_part_of(self, row: Row, result: str | Exception = "") -> FirstPart:
@@ -212,8 +213,8 @@ class Importer:
     async def _put_part(self, row: Row, first: FirstPart) -> str:
         value = replace(row.values[0], expires_ms=first.expires_ms)
         if first.expires_ms and first.expires_ms <= time.time() * 1000:
-            # Check the key itself, because clients may have extended the TTL of a collection that this import has
-            # begun.
+            # The file's expiry has passed, but a client may have extended the TTL since the import stored the first
+            # part. So check whether the key still exists.
             if first.expires_ms <= first.sent_ms or await self._is_absent(row.key):
                 return ""
             if value.members_before:
@@ -256,7 +257,7 @@ class Importer:
         return not await self.patience.call(partial(self.sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
-        # After an interruption, the first new part of a collection is also treated as a retry, to get the same checks.
+        # After an interruption, treat the first unsent part of a collection as a retry too, to get a retry's checks.
         sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
 
         async def attempt() -> str | None:
@@ -302,8 +303,7 @@ def _rejected(row: Row, reason: str) -> Rejected:
 
 
 def time_after(context: str) -> str:
-    """Return a context that covers no value, but gives a put a later timestamp than all values that `context`
-    covers."""
+    """Return a context for a put that replaces nothing, but gets a later timestamp than every value in `context`."""
     seen = decode_context(context)
     return encode_context(Context({}, seen.time, seen.key_hash))
 
@@ -315,11 +315,12 @@ def operation_id(run: str, line: int, index: int = 0) -> int:
 
 
 def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: int) -> list[Value]:
-    """Return `values`, oldest first, with the new bucket's `ttl` in place of the old one's, unless they have expired.
+    """Return `values` (oldest first), with expiries from the exported bucket's `ttl` replaced by the target's `ttl_ms`.
 
-    Expiry is judged at `sent_ms`, when their batch was first sent, so a resumed import completes the keys it has begun.
+    Values that had expired at `sent_ms`, when their batch was first sent, stay expired. Using that time lets a resumed
+    import finish the keys that it had started.
     """
-    # If an uninterrupted import's values would have expired by now, nothing is left to complete.
+    # Use the current time instead if the values that the interrupted run stored have expired by now.
     judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
     expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]
     ends = [now_ms + ttl_ms if expiry is None else _end(expiry) for expiry in expiries]

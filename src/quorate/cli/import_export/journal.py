@@ -60,13 +60,13 @@ class Progress(msgspec.Struct):
     imported: int = 0
     rejected: int = 0
     rejects_bytes: int = 0
-    """The length that the report of rejected rows had when the import reached `offset`."""
+    """The size of the rejected-rows report at the time when the import reached `offset`."""
     sent_line: int = 0
     """Rows up to this line may have been sent."""
     sent_ms: int = 0
     """When the first row after `offset` was sent, in Unix milliseconds."""
     first_part: FirstPart | None = None
-    """The first part of the last key before `offset`, whose collection the next rows may continue."""
+    """The row that began the last key before `offset`. Later rows may add more parts to that key's collection."""
 
 
 @dataclass
@@ -98,7 +98,7 @@ class Journal:
             if getattr(found, name) != getattr(wanted, name):
                 raise CallerError(f"{path} records an interrupted import {what}. Finish that import, or {RESTART}")
         if rejects_path.exists():
-            # Rows after the journal's position are read again, and rejected again.
+            # Truncate the report, because rows after the journal's position will be read and reported again.
             os.truncate(rejects_path, min(found.rejects_bytes, rejects_path.stat().st_size))
         return cls(path, rejects_path, found)
 

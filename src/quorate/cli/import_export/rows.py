@@ -30,9 +30,9 @@ from quorate.cli.import_export.csv_header import HEAD_BYTES_MAX, Layout, find_he
 from quorate.cli.import_export.export_format import JSON_TYPE, Value, read_line, refuse_newer_export, shows_expiries
 
 ROW_BYTES_MAX = 2 * VALUE_BYTES_MAX_DEFAULT
-"""The largest row in a JSON or CSV file. The reader never buffers more than this."""
+"""The size limit of a row in a JSON or CSV file. The reader never buffers more than this."""
 EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * ELEMENTS_BYTES_MAX)
-"""The largest line in an export. It can have four of the largest members, and JSON may need six bytes for one."""
+"""The size limit of an export line. It allows for four members of maximum size, at up to six JSON bytes per byte."""
 EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 DETECT_LAYOUT = Layout()

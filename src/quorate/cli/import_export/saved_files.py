@@ -1,4 +1,4 @@
-"""Open a file as it was saved, and return it as seekable, uncompressed UTF-8, with JSON rows one to a line.
+"""Opens an import file in any supported form, and presents it as seekable, uncompressed UTF-8, one JSON row per line.
 
 A file that needs converting is copied to a temporary file first. So a truncated archive or a wrong encoding is found
 before any row is stored, and the journal's offsets are the same in each run.

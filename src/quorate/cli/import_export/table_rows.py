@@ -1,4 +1,4 @@
-"""Rows for the bucket of a DynamoDB table. A table sees only its items, so each row becomes one, or is refused.
+"""Converts imported rows into the items of a DynamoDB table. A row that cannot become an item is refused.
 
 - DynamoDB JSON keeps its types.
 - Plain JSON gets the types that correspond to JSON's.
@@ -111,7 +111,7 @@ class TableTarget:
 def _decoded(data: bytes) -> Table | None:
     try:
         return msgspec.json.decode(data, type=Table)
-    except ValueError:  # The value is not a table description, because an ordinary bucket can also have a table's name.
+    except ValueError:  # The value is not a table description: an ordinary bucket may be named like a table's bucket.
         return None
 
 
@@ -131,7 +131,8 @@ class _Items:
     def of_texts(self, fields: dict[str, str]) -> tuple[bytes, list[Value]]:
         typed = {name: self._typed_value(name, text) for name, text in fields.items() if text}
         if (ttl := self._table.ttl_attribute) in typed and ttl not in self.kinds:
-            with suppress(CallerError):  # This attribute may hold any value, so keep it as text if it is not a number.
+            # The TTL attribute may hold any value, so keep it as text if it is not a number.
+            with suppress(CallerError):
                 typed[ttl] = {"N": canonical(fields[ttl])}
         return self._stored(typed)
 

@@ -17,7 +17,7 @@ _MEMBER_COLUMNS = ("side", "owns", "weight", "ring", "software", "zone", "host",
 _CANDIDATE_COLUMNS = ("host", "zone", "weight", "clients", "peers")
 _RING_COLUMNS = ("zone", "host", "number", "id")
 _FIELDS = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
-"""The field that a column shows, unless it has the column's name."""
+"""Maps a column's title to the member field that it shows, for the columns in which the two names differ."""
 _STAGES = {
     0: "waiting for the new members to connect; nothing has changed yet",
     1: "writes go to the old and new replicas, reads to the old",

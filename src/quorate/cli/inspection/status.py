@@ -1,4 +1,4 @@
-"""`status`, `where` and `hints`: the state of the cluster, the replicas of a key, and the writes that wait for them."""
+"""`status`, `where` and `hints`: show the cluster's state, a key's replicas, and the writes that await delivery."""
 
 from __future__ import annotations
 

@@ -147,7 +147,7 @@ def relocate_command(name: str | None, host: str, zone: str, region: str | None,
     restart the node with the new ones instead.
     """
     if region is not None and name is None and not host and not zone:
-        # This gives a region to the nodes that have none yet.
+        # With only --region, assign that region to all nodes that have none yet.
         return _change({"kind": "rename", "region": "", "by": region}, **how)
     if region is not None:
         raise click.UsageError(FIXED_REGION)
@@ -249,7 +249,7 @@ def _begin(
         try:
             now = link.ask_any_member("KV.TRANSFERS")
         except Unavailable:
-            raise error from None  # Only the outcome of the commit matters, not which node reports it.
+            raise error from None  # Raise the commit's error, which matters more than the failure of this check.
         if now["plan"] != plan["id"] and now["ring_version"] <= plan["ring_version"]:
             raise
         return plan, now

@@ -216,9 +216,9 @@ def _shorten_ranges(ranges: str) -> str:
 
 
 def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
-    """True if the KV.MEMBERS document from after the end of `plan` shows what `change` asked for.
+    """True if `change` has taken effect, according to `document`, a KV.MEMBERS reply from after `plan` has ended.
 
-    A node that is joining by a later plan does not count.
+    A node that is joining through a later plan does not count as a member.
     """
     there = [member for member in document["members"] if member["side"] != "joins"]
     if change["kind"] in ("weight", "relocate"):

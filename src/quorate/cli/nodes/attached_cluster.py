@@ -37,7 +37,7 @@ from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.directory.data_directory import erase_node, keep_private, restrict_to_owner
 
 BASE_PORTS: Final = range(31_100, 32_500)
-"""Below the range of ephemeral ports, because an outgoing connection could otherwise take the port of a killed node."""
+"""Base ports for clusters. They are below the ephemeral range, so no outgoing connection takes a killed node's port."""
 _PARENT_CHECK_S: Final = 0.5
 _POLL_S: Final = 0.02
 _CHANGE_WAIT_S: Final = 20
@@ -62,7 +62,7 @@ class AttachedCluster(Supervisor):
         async with asyncio.TaskGroup() as self._group:
             obeying = self._group.create_task(self._read_orders(channel, first))
             obeying.add_done_callback(lambda _: ended.set())
-            # A fork of the parent can keep the channel open after the parent's end.
+            # Also poll the parent's id, because a fork of the parent can keep the channel open after the parent exits.
             while not ended.is_set() and os.getppid() == first.parent:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(ended.wait(), _PARENT_CHECK_S)
@@ -95,7 +95,7 @@ class AttachedCluster(Supervisor):
     async def _run_order(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
         if order.do in ("kill", "restart", "partition"):
-            # A bucket's new r and w may not have reached all nodes yet, and a fault would leave the old ones in force.
+            # Let pending bucket changes reach all nodes first, or the fault would leave the old r and w in force.
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._poll(self._has_no_change_pending), _CHANGE_WAIT_S)
         match order.do:
@@ -239,8 +239,10 @@ def _refusal(order: Order, error: QuorateError) -> Reply:
 
 
 def _reserve(ports: Iterable[int], held: ExitStack) -> bool:
-    """Keep other local clusters away from these TCP ports, also while a node is down. The UDP port with the same number
-    serves as a lock, which ends with this process. Returns False if another cluster holds one."""
+    """Reserve these TCP ports against other local clusters, even while a node is down. Return False if one is taken.
+
+    The lock is the UDP port with the same number, which is released when this process exits.
+    """
     with ExitStack() as locks, suppress(OSError):
         for port in ports:
             locks.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((LOOPBACK, port))

@@ -1,4 +1,4 @@
-"""`start` runs one node or the workers of one host, in the foreground. `doctor` checks a host for that."""
+"""`start` runs a node or a host's workers in the foreground. `doctor` checks that a host can run a node."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def start_command(config: Path | None, attached: bool, supervised: bool, as_json
 
 
 def configuration_of(config: Path | None, flags: dict[str, Any]) -> NodeConfiguration:
-    """The configuration from the file, the command line and the environment. Completes `flags`.
+    """Return the configuration from the file, the command line and the environment. Adds the secret to `flags`.
 
     Raises `StartupError`.
     """

@@ -244,7 +244,7 @@ class Supervisor:
                 child.process.send_signal(signal.SIGHUP)
 
     async def _stop(self) -> int:
-        """Stop what still runs; returns the exit code."""
+        """Stop the nodes that are still running, and return the exit code."""
         if not self._stop_requests:
             left_cluster = [child for child in self._children.values() if read_retirement(child.spec.data_path)]
             if self._children and len(left_cluster) == len(self._children):

@@ -66,7 +66,7 @@ _OWN_FLAGS = frozenset(
 
 
 def has_workers(configuration: NodeConfiguration) -> bool:
-    """True if the host runs several workers. Raises `StartupError` if one node is configured for such a directory."""
+    """True if the host runs several workers. Raises `StartupError` if its directory has several, but `workers` is 1."""
     known = read_host_file(Path(configuration.data)) if configuration.data else None
     if known is not None and configuration.workers == 1:
         raise _worker_count_error(Path(configuration.data), known.name, known.workers)

@@ -1,4 +1,4 @@
-"""Shortens hosts on screen: the workers of one share a line, and long names lose their common suffix.
+"""Makes lists of hosts compact: a host's workers share a line, and long names lose their common suffix.
 
 Names such as quorate-17.quorate.production.svc.cluster.local would fill a table. Commands that take a node name also
 accept the short one (`metadata.workers`). Commands in `backquotes` stay unchanged, because they may contain

@@ -45,7 +45,7 @@ _SYNONYMS: Final = {"ls": "backup list", "check": "backup verify", "help": "back
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 _REPLY_TIMEOUT_S: Final = 3.0
-"""The wait for a node's reply. It is shorter than a pause, so one silent node cannot let the others' pauses expire."""
+"""The reply timeout. It is shorter than the transaction pause, which would otherwise expire during the wait."""
 _RENEW_INTERVAL_S: Final = 1.0
 
 
@@ -154,7 +154,8 @@ def create_command(
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
         document |= _prune(done, cluster, path, keep, backup_id)
     show_document(document, as_json, _print)
-    while time.monotonic() - began < 1:  # The next backup needs another id, and ids are whole seconds.
+    # Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id.
+    while time.monotonic() - began < 1:
         pause()
     return NOT_PRUNED if document.get("keep_errors") else _exit_code(document["complete"], document["covered"])
 
@@ -228,7 +229,7 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
 
 def _record(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
     """Have `member` store the time of this good backup. Monitoring uses the latest time that any member has."""
-    with suppress(QuorateError):  # The node is down, or runs 0.10.
+    with suppress(QuorateError):  # Ignore a node that is down, or that runs Quorate 0.10.
         cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
 
 
@@ -244,7 +245,8 @@ def _prune(members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int
                 except CallerError as error:
                     if code_of(error) is not ReplyCode.BACKUP_USAGE:
                         raise
-                    reply = link.document("KV.BACKUP", "PRUNE", path, keep)  # The node runs 0.10, which takes no id.
+                    # Quorate 0.10 does not accept a backup id here.
+                    reply = link.document("KV.BACKUP", "PRUNE", path, keep)
                 removed.update(reply["removed"])
         except QuorateError as error:
             errors[member["name"]] = str(error)

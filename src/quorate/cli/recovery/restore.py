@@ -319,7 +319,7 @@ class _Loader:
         self.outcomes: Counter[str] = Counter()
         """The number of keys for each outcome that the nodes report, such as "restored" or "written_since"."""
         self.displaced = 0
-        """The number of keys in transactional buckets that kept another value than the backup's."""
+        """The number of keys in transactional buckets that kept the cluster's value instead of the backup's."""
         self.too_large = 0
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""

@@ -57,8 +57,10 @@ class LeftOut:
         return ""
 
     def is_replaced(self, bucket: bytes) -> bool:
-        """True if `bucket` was deleted or replaced after the backup. The empty name means all buckets that the ring
-        omits."""
+        """True if `bucket` was deleted or replaced after the backup.
+
+        The empty name stands for all buckets that have no entry of their own in the ring.
+        """
         if not self._live:
             return False
         shared = inherited(self._live, self._prefix_lengths, bucket, self._live[b""])
@@ -84,9 +86,9 @@ class LeftOut:
 
 
 def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
-    """Raises `CallerError` if a merge that resumes would load a bucket that was deleted or replaced after the backup.
+    """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
 
-    Leaving it out would be wrong too: the interrupted restore may have begun after the delete.
+    Skipping that bucket would be wrong too, because the interrupted restore may have started after the delete.
     """
     backed_up = backup.newest.cluster()
     left_out = LeftOut(backed_up, state, resumes=False)
@@ -106,8 +108,9 @@ def check_deletes_are_known(
 ) -> None:
     """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup.
 
-    `has_keys()` is true if a target bucket holds data. Buckets of another cluster or name can only have the backup's
-    keys from an earlier restore. If they are empty, or no tombstones were collected since the backup, it only warns.
+    `has_keys()` is true if a target bucket holds data. A bucket in another cluster, or with another name, can hold the
+    backup's keys only from an earlier restore. So for such buckets the check only warns if they are empty, or if no
+    tombstones were collected since the backup.
     """
     ring, state = backup.newest.cluster().ring, states[0]
     is_own = same_name and state.get("cluster_id") == ring.cluster_id
@@ -174,7 +177,7 @@ class PartialRestore:
     def check_result(self, displaced: int) -> None:
         """Check after the load that no key of a transactional bucket kept another value. `displaced` counts such keys.
 
-        Clients can write them despite the hold, because a node that restarts forgets it.
+        Clients may have written such keys despite the write hold, because a node that restarts forgets the hold.
         """
         if displaced:
             raise CallerError(

@@ -31,9 +31,9 @@ from quorate.values.indexes.declarations import IndexTable
 _QUORUM: Final = ("n", "r", "w")
 _OTHER_PROPERTIES: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
-"""Properties that are not restored, because the target cluster may have other regions."""
+"""Properties that are set in a separate request, which fails if the target cluster has other regions."""
 _PLACEMENT: Final = ("placement",)
-"""Restored only where it was set. If each bucket that inherited it set it instead, they would not share replicas."""
+"""Restored only if a bucket had set it. Buckets that inherit it share their replicas, which setting it would undo."""
 
 
 def restore_properties(
@@ -105,7 +105,7 @@ def set_after_swap(later: Mapping[bytes, BucketSettings], cluster: Cluster) -> N
 
 
 def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster, applies: bool) -> None:
-    """Set `read_only` if `applies`, or else report it. This follows the load, whose writes it would refuse."""
+    """Restore `read_only` if `applies`, or else report it. Call this after the load, which `read_only` would block."""
     for bucket, settings in table.buckets.items():
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(*cluster) as link:

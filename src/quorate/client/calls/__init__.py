@@ -31,7 +31,7 @@ class Calls(Protocol):
         """Run a batch of commands concurrently. Return each one's reply, or the error that `execute` would raise."""
 
     def apart(self) -> Calls:
-        """Return `Calls` with their own connections and latency estimates, for commands that wait. Close them."""
+        """Return a new `Calls` with its own connections and latency estimates, for long polls. The caller closes it."""
 
     async def sleep(self, seconds: float) -> None: ...
 
@@ -40,13 +40,13 @@ class Calls(Protocol):
 
 def execute_cluster_wide(calls: Calls, command: Command, bucket: bytes = b"") -> Awaitable[Reply]:
     """Run a command that may involve all nodes, with a longer time limit."""
-    # A change gets twice as long: an attempt has half of the call's time, and an unanswered one cannot be sent again.
+    # Double the limit for a command that cannot be retried, because its only attempt gets half of the call's time.
     least_ms = _CLUSTER_TIMEOUT_MIN_MS * (2 if command.safety is Safety.ONCE else 1)
     return calls.execute(command, bucket, max(calls.timeout_ms, least_ms))
 
 
 async def document(calls: Calls, command: Command) -> dict[str, Any]:
-    """Run a command whose reply is a JSON object. Raises `PeerError` if it is none."""
+    """Run a command whose reply is a JSON object, and decode it. Raises `PeerError` for any other reply."""
     reply = await execute_cluster_wide(calls, command)
     try:
         return msgspec.json.decode(reply, type=dict[str, Any])

@@ -91,7 +91,8 @@ class Session:
         if node is None:
             return await self._run_with_retries(None, command, bucket, None, 0.0, total_ms, started_ms)
         if not (node.connections or waited):
-            # Queue the call: connecting takes several loop iterations, and this one may start many more calls.
+            # Queue the call, because connecting takes several loop iterations, and the program may start many more
+            # calls before the current iteration ends.
             await self._wait_in_queue(command, bucket, total_ms)
             started_ms = monotonic() * 1000.0
         far_ms = self.router.far_ms(bucket, command)
@@ -125,8 +126,10 @@ class Session:
         return node
 
     async def _wait_in_queue(self, command: Command, bucket: bytes, total_ms: float) -> None:
-        """Wait for room among the requests in flight, before the call's time limit starts. Raises an error if none
-        comes."""
+        """Wait until the limit on requests in flight admits this call, whose time limit starts afterwards.
+
+        Raises an error if the call is not admitted in time.
+        """
         joined_ms = now_ms()
         reason = await self.traffic.wait_for_room(total_ms, retry=False)
         now = now_ms()
@@ -266,8 +269,7 @@ class Session:
             node.on_probe_reply()
 
     async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
-        """Make one attempt with its own timer. The housekeeping task needs that, as it enforces other calls' time
-        limits."""
+        """Make one attempt with its own timer. The housekeeping task needs one, since it times out the other calls."""
         timeout_ms += node.distance_ms
         more_ms = self._first_login_ms() + node.connect_ms(TLS_PATIENCE_MS)
         try:

@@ -97,7 +97,7 @@ def _collect(node: SocketNode, connection: Connection, calls: list[Call], sent_m
     replies = connection.receive_all(len(calls), sent_ms, limit_ms)
     spent_ms = 0.0
     if not isinstance(replies[-1], AttemptFailure) and any(map(calls[0].command.accepts, replies)):
-        # The node was busy with this batch, so commands that it did not reach are not charged for that time.
+        # The node was working on this batch, so this time does not count towards the commands' time limits.
         node.heard_ms = now_ms()
         spent_ms = node.heard_ms - sent_ms
     for call, reply in zip(calls, replies, strict=True):

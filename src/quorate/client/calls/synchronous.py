@@ -147,8 +147,11 @@ class Session:
     def _ask_in_thread(
         self, asked: dict[SocketNode, SimpleQueue[Reply]], patience_ms: float, node: SocketNode, command: Command
     ) -> Reply:
-        """Send a request on another thread, which continues after a timeout. The next request to `node` takes its
-        reply."""
+        """Send a request on another thread, and wait for its reply for `patience_ms`.
+
+        The thread continues after a timeout, and the next call for `node` waits for that reply instead of sending
+        again.
+        """
         answer = asked.pop(node, None)
         began_ms = now_ms()
         if answer is None:
@@ -238,7 +241,7 @@ class SyncCalls:
         return self.run(command, bucket, timeout_ms)
 
     def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        """The work of `execute`, as a plain function."""
+        """Do the same as `execute`, but as a plain function instead of a coroutine."""
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.process != getpid():

@@ -47,7 +47,7 @@ _FAULTS = (OSError, hiredis.ProtocolError, MemoryError)
 
 
 def _unpatched_select() -> Any:
-    """Return a new copy of the module `select`. eventlet removes its `poll`, and gevent's waits for a millisecond."""
+    """Return an unpatched copy of the `select` module. eventlet removes `poll`, and gevent's waits a millisecond."""
     spec: Any = select.__spec__
     module = module_from_spec(spec)
     spec.loader.exec_module(module)
@@ -352,8 +352,8 @@ class SocketNode(Node):
     def _encrypt(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
         """Connect a socket, and complete its TLS handshake.
 
-        If the handshake times out, the next call continues it. If each call began anew, an overloaded node would finish
-        none.
+        If the handshake times out, the next call resumes it. If each call started a new handshake, an overloaded node
+        would never finish one.
         """
         encrypted: SSLSocket
         while True:
@@ -377,7 +377,8 @@ class SocketNode(Node):
                 raise
             except BaseException as error:
                 self._drop(encrypted)
-                # If a continued handshake fails, the node may have closed it as too old, so a new one is worth trying.
+                # If a resumed handshake fails, the node may have closed it for taking too long, so try a new
+                # connection.
                 if begun is None or not isinstance(error, OSError):
                     raise
 

@@ -144,7 +144,7 @@ class Traffic:
         self.sweep_planned = False
         self._planned_ms = 0.0
         self._sweep_was_delayed = False
-        """True if the last sweep was delayed by a busy event loop, and so has timed out no request."""
+        """True if the last sweep ran late because the event loop was busy, and therefore skipped the timeout checks."""
         self.plain = isinstance(self.loop, asyncio.BaseEventLoop)
         """True for asyncio's own event loops, which need `check_run`. uvloop does not."""
         self._run: object = None
@@ -187,7 +187,7 @@ class Traffic:
             raise
 
     def admit(self) -> None:
-        """Admit queued calls while there is room. If one of them sends nothing, the next sweep fills its place."""
+        """Admit queued calls up to the in-flight limit. If one sends nothing, the next sweep admits another."""
         if self.queue.calls:
             self.queue.admit_waiting(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
 
@@ -442,9 +442,9 @@ class Connection:
                     future.set_result(AttemptFailure(FailureKind.TIMED_OUT, message))
 
     def note_silence(self, now: float) -> None:
-        """Record how long the node has been silent, if the oldest request here has waited all that time.
+        """Record how long the oldest request on this connection has waited without any data from the node.
 
-        The round trip does not count as silence.
+        The network's round-trip time is subtracted, because no reply can arrive sooner.
         """
         if self.pending:
             silent_ms = now - max(self.pending[0][1], self.node.heard_ms) - self.node.distance_ms

@@ -17,13 +17,13 @@ from quorate.base.limits import (
 )
 
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
-"""After a conflict, an update starts again only within this share of its time limit, so that its write can finish."""
+"""An update retries after a conflict only in this first share of its time limit, to leave time for its write."""
 CONTENTION_TIMEOUT_MS: Final = 60_000
 """How long an update or a transaction without a time limit of its own keeps retrying while other clients change its
 keys.
 """
 CONTENDED_REQUEST_MS: Final = 10_000
-"""The time limit of each request of such a call. Retrying a request that waits for a busy key would only add load."""
+"""The time limit of each request in a contended update or transaction. Retrying sooner would only add load."""
 CONTENDED_PAUSE_MAX_MS: Final = 1_000
 _CONTENDED_PAUSE_ATTEMPTS_MAX: Final = 8
 
@@ -52,7 +52,8 @@ class Pauses:
             return 0.0
         self._rounds += 1
         pause_ms = min(self._longest_ms, self._shortest_ms << min(self._rounds, 16))
-        # Jitter, so that calls that failed together do not retry together. Fractions of a millisecond are random.
+        # Add jitter, so that calls that failed together do not retry together. The clock's fraction of a millisecond
+        # serves as the random number.
         return max(retry_after_ms, min(left_ms, pause_ms * (0.5 + now_ms % 1 / 2)))
 
     def patience_ms(self, now_ms: float, choices: int) -> float:
@@ -85,8 +86,10 @@ class _ContentionEstimate:
 
 
 class UpdateTime:
-    """The time limit and backoff of one `update`. Without an explicit limit, time restarts when another client
-    succeeds."""
+    """The time limit and backoff of one `update`.
+
+    Unless the caller has set a limit, the timer restarts each time that another client's write to the key succeeds.
+    """
 
     def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
         self.renews = renews
@@ -142,7 +145,7 @@ class UpdateTime:
 
 
 _running_updates: Final[dict[bytes, UpdateTime]] = {}
-"""One running update of this process for each key. It only affects time limits, so it needs no lock."""
+"""Maps each key to an update of it that runs in this process. It only affects time limits, so it needs no lock."""
 
 
 class TransactionTime:
@@ -163,7 +166,8 @@ class TransactionTime:
     def pause_ms(self, now_ms: float, writes: bool) -> float:
         """How long to wait after a conflict. Raises `ConditionNotMet` if no time is left for another run.
 
-        Every other run of a writer starts immediately, from the values in the refusal, which gives it the best chance.
+        A transaction that writes skips the pause after every second conflict. It is most likely to succeed then,
+        because the values that the failed commit returned are still fresh.
         """
         self._conflicts += 1
         pause_ms = self._pauses.next_ms(now_ms)

@@ -119,8 +119,10 @@ class Regions(Generic[NodeT]):
 
 
 class Schemes:
-    """Maps each bucket to its *scheme*: one integer that encodes its n, regions and pin. Other buckets have
-    `default`."""
+    """Maps each bucket to its *scheme*: one integer that encodes its n, its regions and any partition it is pinned to.
+
+    Buckets without properties use the scheme `default`.
+    """
 
     def __init__(
         self, placement: Mapping[bytes, Placement], default_n: int, defaults: Placement, regions: Sequence[str]

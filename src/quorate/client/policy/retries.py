@@ -173,7 +173,7 @@ class Operation(Generic[NodeT]):
             return
         self._attempts += 1
         self._tried_nodes.append(node)
-        # An attempt that the deadline cut short reveals less about the node than an earlier one.
+        # Keep an earlier failure message if the deadline cut this attempt short, because the earlier one explains more.
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
         self._failure = failure

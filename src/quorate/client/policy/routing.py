@@ -47,7 +47,7 @@ from quorate.net.address import split_address
 
 _BALANCE: Final = 8
 FAR_MS: Final = 100
-"""A node with a longer round trip than this is connected in advance, so that no call has to wait for that."""
+"""The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """The time limit of a probe doubles for this many consecutive failures."""
 _FADE_INTERVAL_MS: Final = 1_000
@@ -105,7 +105,10 @@ class Node:
         self.samples += 1
 
     def record_distance(self, took_ms: float, only: bool) -> None:
-        """Record the distance measured by a new connection, which may be the `only` one. Faster replies lower it."""
+        """Raise the node's distance to `took_ms`, a round trip on a new connection. `observe` lowers it again.
+
+        This applies only to the first measurement, or if the new connection is the `only` one to the node.
+        """
         if (only or not self.measured) and took_ms > self.distance_ms:
             self.distance_ms = took_ms
 
@@ -138,8 +141,10 @@ class Node:
         self.probe_at_ms = now_ms + delay_ms
 
     def on_probe_reply(self) -> None:
-        """Record an answered probe, so that the node gets requests again. `failures` stays, so a relapse backs off
-        longer."""
+        """Record an answered probe, so that the node gets requests again.
+
+        `failures` is not reset, so the backoff is longer if the node fails again.
+        """
         self.suspected = False
 
 
@@ -267,7 +272,7 @@ class Router(Generic[NodeT]):
         known = dict(self.nodes)
         if source is not None:
             known.setdefault(source.address, source)
-        # Only a seed has reported these members, and its address is not one of theirs.
+        # True if the ring came from a seed whose address is no member's, so the members may be unreachable from here.
         unproven = source is not None and source.address not in {
             *self.nodes,
             *(member.client_address for member in ring.members),

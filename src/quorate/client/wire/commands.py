@@ -42,7 +42,7 @@ Seconds = int | timedelta
 UPDATE_ATTEMPTS_DEFAULT: Final = 3
 UPDATE_ATTEMPTS_MAX: Final = 100
 NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
-"""The error for pickling a client, which would expose its password and open connections wherever it is unpickled."""
+"""The error for pickling a client. A pickle would expose the password, and open connections when it is loaded."""
 
 _PUT: Final = b"*%d\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _PUT_WITH_CONTEXT: Final = (
@@ -52,7 +52,7 @@ _PUT_WITH_CONTEXT: Final = (
 _DELETE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _EMPTY_TIMEOUT: Final = option(b"TIMEOUT", b"")
 _UNORDERED: Final = b"UNORDERED"
-"""The option that lets a node run a connection's requests concurrently, since each has its own caller."""
+"""The option that lets a node run a connection's requests concurrently. That is safe, as each has its own caller."""
 _STRICT: Final = b"$6\r\nSTRICT\r\n"
 _GET: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
 
@@ -324,9 +324,9 @@ os.register_at_fork(after_in_child=renew_operation_ids)
 
 
 def update_restarts(attempts: object) -> int:
-    """How often an update that was not done starts again with a new time limit. Raises `CallerError`.
+    """Return how often an update that certainly failed may restart with a new time limit. Raises `CallerError`.
 
-    The retries within the first time limit count as the default number of attempts.
+    The first time limit already covers the default number of `attempts`, so only those above it cause restarts.
     """
     if isinstance(attempts, int) and 1 <= attempts <= UPDATE_ATTEMPTS_MAX:
         return max(0, attempts - UPDATE_ATTEMPTS_DEFAULT)

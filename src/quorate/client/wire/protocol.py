@@ -132,12 +132,14 @@ class Command:
         self.repeated = False
         """True if the same write may also be sent by another command, as when an import is resumed."""
         self.age_ms = 0.0
-        """If an earlier command has sent the same write, how long before this command's first attempt it did so."""
+        """The time from when an earlier command first sent the same write until this command's first attempt, or 0."""
         self.waited_ms = 0.0
         """The time that the command has waited in the client's queue, which does not count towards its time limit."""
         self.dated = dated
-        """True if a node must refuse an attempt that arrives after its deadline. By then, another node may have done
-        the write, and the client's next one too."""
+        """True if a node must refuse an attempt that arrives after its deadline.
+
+        By then, another node may have applied this write and the client's next write, which a late attempt could undo.
+        """
 
     def to_any_node(self) -> Command:
         """Return a copy of this command without a slot, so that it can be routed to any node."""

@@ -145,9 +145,10 @@ class S3PartWriter(Writer[ObjectStore]):
         try:
             archive.require_cluster(self.cluster_id)
             self.target.upload(mark, [], 0)
-            archive.require_cluster(self.cluster_id)  # Another cluster may have begun at the same time.
+            # Check again, because another cluster may have claimed the prefix at the same time.
+            archive.require_cluster(self.cluster_id)
         except BackupFailed:
-            if not own:  # Withdraw, or the two clusters would lock each other out.
+            if not own:  # Remove this node's claim, or the two clusters would lock each other out.
                 self.target.delete([mark])
             raise
         if self.id in own:
@@ -155,15 +156,15 @@ class S3PartWriter(Writer[ObjectStore]):
         self._check_order(archive)
         folder = f"files/{folder_of(self.node)}"
         sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
-        # Files that are newer than the latest part are left over from interrupted backups. If the list of
-        # such a part still arrives, `read_existing` excludes it.
+        # Delete files that are newer than the latest part, which are left over from interrupted backups. If such a
+        # backup's file list is still uploaded later, `read_existing` excludes that part.
         latest = max(own, default="")
         try:
             self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
         except (CallerError, Unavailable) as error:
             log.warning("the files of an interrupted backup remain until --keep removes them: %s", error)
         for backup_id in reversed(own):
-            # This part is damaged, so try the one before it.
+            # If a part is damaged, try the one before it.
             with contextlib.suppress(StartupError, FileNotFoundError):
                 files = archive.part(backup_id, folder_of(self.node)).files
                 return {one.name: one for one in files if sizes.get(_file_name(self.node, one)) == one.size_bytes}
@@ -182,7 +183,7 @@ class S3PartWriter(Writer[ObjectStore]):
         self.target.upload(_part_name(self.id, folder_of(self.node)), [body], len(body))
 
     def _discard(self) -> None:
-        """Leave the files to the next backup, because an upload of their list may succeed after it has timed out."""
+        """Leave the clean-up to the next backup, because the file list's upload may succeed even after a timeout."""
 
 
 def drop_redundant_parts(backup: Backup, room_bytes: int) -> None:

@@ -107,7 +107,7 @@ class ObjectStore:
         def watched() -> Iterator[bytes]:
             try:
                 yield from pieces
-            except Exception as error:  # The library would replace it with an error of its own.
+            except Exception as error:  # Save the exception, because the library would replace it with its own.
                 failures.append(error)
                 raise
 

@@ -93,8 +93,10 @@ class Part(msgspec.Struct, frozen=True):
         return decode_metadata(self.metadata)
 
     def noted_traces(self) -> Traces:
-        """Return the node's record of buckets with transactions, which also covers keys without traces. Raises
-        `CallerError`."""
+        """Return the node's list of buckets that have had transactions. Raises `CallerError`.
+
+        The list also covers keys that carry no trace flag of their own.
+        """
         if may_lack_traces(self.cluster().level, self.feature_level):
             return UNKNOWN_TRACES
         try:
@@ -188,7 +190,7 @@ class Backup(msgspec.Struct):
 
 
 def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
-    """Group the unreadable ranges: for each set of nodes that all lack some key, return the partitions of such keys.
+    """Map each set of nodes whose parts all fail to read the same key to the partitions of such keys.
 
     Gaps that do not overlap do no harm, because another part has the key.
     """
@@ -331,7 +333,8 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
         problems = {file.name: found for file in part.files if (found := _problem(store / file.name, file, on_bytes))}
         if problems:
             backup.exclude(node, next(iter(problems.values())))
-            # Each block of a table has its own checksum. A damaged log or manifest could hide what is missing.
+            # A part with damaged tables stays readable, because each block has its own checksum. A damaged log or
+            # manifest could hide that data is missing, so that part is not used.
             if not any(name.endswith(".log") or name.startswith(("MANIFEST-", "CURRENT")) for name in problems):
                 backup.damaged[node] = part
 

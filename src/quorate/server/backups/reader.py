@@ -140,8 +140,10 @@ class BackupReader:
         return self._stored_pages.pages_under(self._pages, roots_in(body))
 
     def _without_ended_attempts(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
-        """Remove siblings that are duplicates from retries. The parts may be from two sides of a partition that had
-        both."""
+        """Hide siblings that are duplicates of a retried write.
+
+        Merging parts from both sides of a network partition can bring two attempts of one write together.
+        """
         try:
             record = decode_record(body)
         except msgspec.DecodeError:

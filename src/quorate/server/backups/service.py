@@ -115,7 +115,7 @@ class BackupService:
             reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and an id such as 20261223T161500Z"))
             return
         if self._node.storage.stamps.missed:
-            # This node may still have keys that were deleted after its snapshot, and a restore would revive them.
+            # A node restored from a snapshot may hold keys that were deleted since, and its backup would revive them.
             reply(
                 Failure(
                     "unavailable",
@@ -267,7 +267,7 @@ class BackupService:
             metadata=written.metadata,
             unfilled=written.unfilled,
             receives_hints=written.receives_hints,
-            # Read the epochs after the copy, so that the bound covers everything in it.
+            # Read the epoch bound after copying the store, so that it covers every record in the copy.
             epochs=node.storage.epochs.reserved,
             files=files,
             feature_level=max(node.view.level, FEATURE_LEVEL_MIN),

@@ -84,7 +84,7 @@ class Writer(ABC, Generic[Target]):
         try:
             shutil.rmtree(copy, ignore_errors=True)
             self._remove_unfinished_parts()
-            copy_store(copy)  # This comes early, because transactions wait for it, and the target may be slow.
+            copy_store(copy)  # Copy first: transactions are paused until then, and the target may be slow.
             earlier = self._prepare()
             try:
                 sources = sorted(copy.iterdir())
@@ -272,8 +272,8 @@ def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
 def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> list[str]:
     """Remove the backups before the latest `keep` good ones with a part of `node`; return their ids. Raises `OSError`.
 
-    `good_id` is the good backup that the caller has just made. If it does not look good in `folder`, the other parts
-    are on other disks, and what `record_good` has recorded counts too.
+    `good_id` is the good backup that the caller has just made. If `folder` lacks some of its parts, the nodes write to
+    separate disks, and backups that `record_good` has marked count as good too.
 
     Other nodes' parts are removed as well. Otherwise those of a node that has left would stay forever.
     """
@@ -286,8 +286,8 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
         good = [one for one in reversed(own) if one in good or (own[one] / GOOD_NAME).exists()]
     old = backups_before(Folder(folder).ids(), good, keep)
     for backup_id in old:
-        # Renamed first: a backup that is half removed must not look like one that is damaged. Other nodes may remove
-        # the same one.
+        # Rename first, so that a half-removed backup does not look damaged. Another node may be removing the same
+        # backup.
         with contextlib.suppress(FileNotFoundError):
             (folder / backup_id).rename(folder / f".{backup_id}{_REMOVED}")
     for removed in folder.glob(f".*{_REMOVED}"):

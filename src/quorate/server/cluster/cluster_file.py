@@ -209,8 +209,8 @@ def keep_secret(path: Path, newer: ClusterFile) -> None:
 def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
     """The cluster file at `path`, None if there is none; raises `StartupError` if it is damaged.
 
-    A file of a lower feature level is migrated in memory. In data format 1, the `secret` of the configuration overruled
-    the file's.
+    A file of a lower feature level is migrated in memory. That needs the configured `secret`, because in data format 1
+    it took precedence over the secret in the file.
     """
     cluster = stored_cluster_file(path)
     if cluster is None:

@@ -102,14 +102,14 @@ def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: S
 
 
 def correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -> None:
-    """Derive the membership key again if it comes from the upgrade, and the node is now started with another secret."""
+    """Derive the membership key again if the upgrade derived it from a different secret than the node has now."""
     kept = read_cluster_file(directory.cluster_path)
     if kept is None or not _has_upgrade_key(kept):
         return
     before, secret = decode_secret(kept.secret), decode_secret(_intended_secret(configuration) or kept.secret)
     if secret == before:
         return
-    identify(configuration, directory)  # A start that will be refused must change nothing.
+    identify(configuration, directory)  # Run the start's checks now, because a refused start must change nothing.
 
     def corrected(value: RingValue) -> RingValue:
         return with_secret(value, secret) if has_derived_key(value, before) else value
@@ -187,7 +187,7 @@ def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
 
 
 def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> ClusterFile:
-    """`cluster` with the store's ring. Format 1 never updated the ring in the cluster file."""
+    """Return `cluster` with the ring from the store, because format 1 never updated the ring in the cluster file."""
     if ring.cluster_id != identity.cluster_id:
         raise PeerError("its store and its identity.json belong to different clusters")
     members = {member.number: member for member in of_value(ring).ring.members}
@@ -206,7 +206,8 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
     _convert_marker(path)
     with contextlib.closing(_engine(path)) as engine:
         convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
-    # Format 1 left no high-water mark, so its absence is no sign of a copy, and the node may vote immediately.
+    # A missing high-water mark normally means that the store is a copy. Format 1 never wrote one, so let the node vote
+    # immediately.
     marker = read_marker(path)
     if marker is not None and marker.witness == Witness.SILENT:
         write_marker(path, replace(marker, witness=Witness.AGREES))

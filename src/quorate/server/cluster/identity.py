@@ -283,7 +283,7 @@ def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[d
 
 
 def http_default(client_listen: str) -> str:
-    """The default HTTP address: on loopback, at the default distance above the client port."""
+    """Return the default HTTP address: loopback, with the client port plus `HTTP_OFFSET`."""
     port = parse_address(client_listen, "client_listen")[1] + HTTP_OFFSET
     return join_address(LOOPBACK, port) if port <= PORT_MAX else LISTEN_DEFAULT["http"]
 
@@ -312,15 +312,15 @@ def make_cluster(configuration: NodeConfiguration, nodes: Sequence[tuple[str, Ma
 
 
 def _last_addresses(cluster: ClusterFile, member: Member) -> OwnAddresses | None:
-    """The last addresses in the cluster file, unless they are those of another member, whose file was copied."""
+    """Return the node's last addresses from the cluster file, or None if the file was copied from another member."""
     others = {other.peer_address for other in cluster.ring.members if other.number != member.number}
     return None if cluster.addresses is None or cluster.addresses.peer in others else cluster.addresses
 
 
 def _with_addresses(configuration: NodeConfiguration, member: Member, remembered: OwnAddresses | None) -> Member:
-    """`member` with its addresses: the configured ones, else its last ones, else the ring's.
+    """Return `member` with its configured addresses, or else those that it last used, or else those in the ring.
 
-    HTTP follows the client port, unless it has its own address.
+    A default HTTP address moves with the client port.
     """
     last = remembered or OwnAddresses(member.client_address, member.http_address, member.peer_address)
     if configuration.client_listen and last.http == http_default(last.client):

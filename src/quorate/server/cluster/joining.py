@@ -102,10 +102,10 @@ def check_membership(
 ) -> None:
     """For a member started with `--join` or `--peers`: raise `StartupError` if those addresses are wrong.
 
-    They are wrong if all nodes that respond belong to another cluster, or to this one although the cluster file lists
-    no other member. One of them must prove that with the cluster's secret or the configured `secret`; otherwise an
-    attacker on the network could prevent the start. If no node responds, the member starts: others may be down, and
-    service files keep old addresses.
+    They are wrong if all responding nodes belong to another cluster, or if they belong to this cluster but the cluster
+    file lists no other member. At least one reply must be authenticated with the cluster's secret or the configured
+    `secret`; otherwise an attacker on the network could prevent the start. If no node responds, the member starts,
+    because others may be down, and service files keep old addresses.
     """
     alone = len(cluster.ring.members) == 1
     secrets = tuple(dict.fromkeys(decode_secret(one) for one in (cluster.secret, secret) if one))
@@ -312,8 +312,7 @@ class Waiting:
 
     @property
     def _trusts_one_address(self) -> bool:
-        """True if only one address is known and none has answered, so that a refusal there must be this node's
-        mistake."""
+        """True if a refusal must be this node's own mistake: it has only one address to ask, and no answer so far."""
         return not self._has_answer and len(self._application.addresses) == 1
 
     def _on_answer(self, name: str, cluster_id: str, reply: CandidacyReply) -> None:

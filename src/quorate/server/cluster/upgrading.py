@@ -77,7 +77,8 @@ def check_upgrade(
     conversion = format_1.plan(configuration, directory, standing) if format_1.holds(directory) else None
     cluster = standing.cluster if conversion is None else conversion.cluster
     peers = _peers_in(cluster, standing.identity.name) if ask_peers else {}
-    # If another member is already migrated, continue: the earlier release may lack the majority to finish a plan.
+    # Skip the check for an unfinished plan if another member is already migrated, because the earlier release may then
+    # lack the majority to finish the plan.
     if not _ask_levels(configuration, peers, cluster.cluster_id):
         _refuse_unsafe_plan(directory.cluster_path)
     return conversion
@@ -105,7 +106,7 @@ def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, 
 
 
 def _upgrade_candidate(directory: DataDirectory) -> None:
-    """Give a node that waits to join an id that is derived from a key, as ids now are.
+    """Replace the old-style id of a waiting node with an id that is derived from a key.
 
     If its old id was already accepted, the members transfer that identity, as they do for a member that has lost its
     disk.
@@ -150,7 +151,7 @@ def _refuse_unsafe_plan(path: Path) -> None:
 
 
 def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[str, int]:
-    """The feature level of each member of this cluster ("": of any) that answers at one of `addresses`. This blocks.
+    """Return the feature level of each member of `cluster_id` (any cluster if empty) at `addresses`. This blocks.
 
     The answers are not authenticated. They only decide whether a start is refused with advice: the handshake keeps old
     and new nodes apart in any case.

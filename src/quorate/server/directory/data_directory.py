@@ -64,11 +64,11 @@ class Identity(msgspec.Struct, frozen=True):
     feature_level: int = FIRST_LEVEL
     """The highest feature level that the node has used. Programs that do not support it refuse the directory."""
     from_first_release: bool | msgspec.UnsetType = msgspec.UNSET
-    """Set if the node went from the first release straight to Quorate 0.11 or later, so its clients are as old."""
+    """Set if the node was upgraded straight from the first release to 0.11 or later, so its clients are old too."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """The identity of a node that is waiting to join. It survives restarts, so operators see one node."""
+    """The identity of a node that is waiting to join. It is stored, so a restarted node is not listed as a new one."""
 
     node_id: str
     name: str
@@ -132,7 +132,7 @@ class DataDirectory:
         try:
             _acquire(lock, path, lock_wait_ms)
             if made:
-                # Record this before `prepare`, so that it holds even if `prepare` refuses the start.
+                # Mark the directory as created by a node before `prepare` runs, because that may refuse the start.
                 os.pwrite(lock, b"\n" + _CREATED_MARK, 0)
             made = made or _CREATED_MARK in os.pread(lock, 64, 0)
             if prepare is not None:

@@ -121,7 +121,7 @@ class StoreHealing:
         async def check() -> float | None:
             nonlocal before
             found = ""
-            # If the whole directory is gone or failing, the node's own disk check puts it into read-only mode.
+            # Ignore I/O errors: if the directory is gone or failing, the node's disk check makes it read-only.
             with suppress(StorageError, OSError):
                 found = await self._damage(engine)
             if stopping.is_set():

@@ -34,7 +34,7 @@ DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
 """How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
 _RECORDING_S: Final = 0.5
-"""How long a stopping node serves after its last pop, so that workers can record their jobs."""
+"""How long a stopping node keeps serving after its last pop, so that queue workers can register popped jobs."""
 _POLL_INTERVAL_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
@@ -112,9 +112,10 @@ def _bind_error_text(error: OSError, port: int) -> str:
 
 
 async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
-    """Stop serving pops and hand over the leadership of this node's groups, while other commands still run.
+    """Stop serving pops such as BLPOP, and hand over the leadership of this node's groups. Other commands still run.
 
-    A worker may pop a job on one connection and record it on another, so all connections must outlast the last pop.
+    A queue worker may pop a job on one connection and register it on another, so all connections must outlast the last
+    pop.
     """
     server.is_stopping = True
     now_s = asyncio.get_running_loop().time

@@ -17,7 +17,7 @@ from quorate.base.ports import Clock
 from quorate.node.node import Node
 
 NICENESS: Final = 5
-"""The password thread yields to requests, as anyone can keep it busy, but not so much that logins time out."""
+"""The password thread has a lower priority, because anyone can keep it busy, but not so low that logins time out."""
 
 
 class PasswordThread:

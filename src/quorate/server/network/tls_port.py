@@ -112,7 +112,7 @@ class TlsPort:
             ssl_handshake_timeout=CLIENT_HANDSHAKE_TIMEOUT_MS / 1000,
             ssl_shutdown_timeout=CLIENT_GOODBYE_TIMEOUT_MS / 1000,
         )
-        # Limit the buffer, so that data from a client that is not being read stays in the kernel.
+        # Limit the read buffer, so that a client's data stays in the kernel while the node has paused reading from it.
         transport.set_read_buffer_limits(TLS_STRANGER_BYTES)
 
     def _refuse(self, client: socket.socket, first: bytes) -> None:

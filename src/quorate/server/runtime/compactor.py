@@ -55,7 +55,7 @@ class Compactor:
         self._stopping = False
         self._requested = self._served = 0
         self._sweep = self._sweep_seen = (0, 0)
-        """The number of completed sweeps, and the total size of the records that the last one found."""
+        """The number of completed scrub passes, and the total size of the records that the last pass found."""
         self._rest_until_s = 0.0
         self._figures: dict[str, Any] = {"state": "idle"}
         self.usage = Usage()
@@ -126,7 +126,7 @@ class Compactor:
             self._compact(lambda _: None, lambda: self._policy.is_due(self.usage))
 
     def _compact(self, show: Callable[[dict[str, Any]], None], needs_records: Callable[[], bool]) -> None:
-        """Compact the bookkeeping and the hints, and then the records, which cost far more, if `needs_records()`."""
+        """Compact the metadata and the hints. Then, if `needs_records()`, compact the records, which costs far more."""
         began_s, before = time.monotonic(), self._space.usage()
         figures = _begun(before)
         show(figures)
@@ -171,7 +171,7 @@ def limit_writes(node: Node, backlog: float) -> None:
 
 
 def follow_backlog(node: Node, backlog: Callable[[], float]) -> float:
-    """Throttle the node's writes according to `backlog()`. This is the step of a task.
+    """Throttle the node's writes according to `backlog()`. A background task calls this periodically.
 
     If RocksDB throttled them itself, it would block the event loop, and with it all reads and probes.
     """

@@ -45,8 +45,7 @@ class LineWriter:
             self._stop_blocking(descriptor)
 
     def _stop_blocking(self, descriptor: int) -> None:
-        """Make writes non-blocking. Other programs share a terminal's or socket's mode, so avoid changing it if
-        possible."""
+        """Make writes non-blocking, if possible without changing the mode of a terminal or socket that others share."""
         mode = os.fstat(descriptor).st_mode
         if stat.S_ISSOCK(mode):
             own = socket.socket(fileno=os.dup(descriptor))
@@ -138,7 +137,7 @@ class LogHandler(logging.Handler):
 
 
 def log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None:
-    """Send the log to stderr under the node's `name`. The parent of an `attached` node adds that to text lines."""
+    """Send the log to stderr under the node's `name`. If `attached`, text lines omit the name: the parent adds it."""
     as_json = configuration.log_format == "json"
     handler = LogHandler(name if as_json or not attached else "", as_json)
     logging.raiseExceptions = False

@@ -70,7 +70,7 @@ class Recorder:
         return NodeHistory([point for point in self._points if point.unix_ms >= since_ms], events, self._last_backup())
 
     def _plan_next(self) -> float:
-        """Return the delay of the next measurement. All nodes use the same wall-clock times, so figures add up."""
+        """Return the delay until the next measurement. All nodes measure at the same times, so values can be summed."""
         now_ms = self._node.ports.clock.wall_ms()
         self._due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
         return self._due_ms - now_ms

@@ -1,4 +1,4 @@
-"""A node that reports its peer connections to its process, and the process's wait for the first ones."""
+"""A node that reports its peer connections to its process, and a function that waits for the peers at startup."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class WatchedNode(Node):
 
 
 def awaited_peers(node: Store) -> list[int]:
-    """Return the other members of the node's region, unless no bucket uses fallbacks or needs a majority there."""
+    """Return the other members of the node's region, or none if no bucket uses fallbacks or needs a majority there."""
     members = node.ring().members
     regions = [one.region for one in members if one.number == node.self_number()]
     near = [one.number for one in members if one.region in regions]
@@ -58,9 +58,10 @@ def awaited_peers(node: Store) -> list[int]:
 async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = WAIT_S) -> None:
     """Wait until the node's peers are reachable, `stopping` is set, or `wait_s` have passed.
 
-    Members with a higher number dial it, and pause between their attempts. Until they have, it would act as one side of
-    a partition: it would write to fallbacks, answer an increment from an empty value, and refuse `conflicts=none` keys.
-    A migrating node refuses those keys too, so it waits as long again for the migration to end.
+    Members with a higher number connect to this node, and pause between their attempts. Until they are connected, the
+    node would behave as in a network partition: it would write to fallbacks, answer an increment from an empty value,
+    and refuse `conflicts=none` keys. A migrating node refuses those keys too, so it waits up to another `wait_s` for
+    the migration to end.
     """
     loop, peers = asyncio.get_running_loop(), awaited_peers(node)
     ends_s = loop.time() + wait_s

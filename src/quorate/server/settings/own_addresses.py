@@ -54,7 +54,7 @@ def _interface_for_members(configuration: NodeConfiguration) -> NodeConfiguratio
 def _with_default_listen(
     configuration: NodeConfiguration, interface: str, peer_port: int, host: str
 ) -> NodeConfiguration:
-    """Return `configuration` listening on `interface` by default. On all interfaces, it advertises `host`."""
+    """Return `configuration` with `interface` as its default listen address. A wildcard is advertised as `host`."""
     listen = {
         "peer": configuration.peer_listen or join_address(interface, peer_port),
         "client": configuration.client_listen or join_address(interface, CLIENT_PORT),

@@ -82,7 +82,7 @@ def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys:
 
 
 def _plan_of_copy(kind: Any) -> Plan:
-    """Plan how to read a key from Quorate. It needs no measuring, because a node limits its own replies."""
+    """Plan how to read a key from Quorate. The key's size is not needed, because a node limits its own replies."""
     return Plan(PageSizer(first_count(kind)))
 
 
@@ -158,7 +158,8 @@ def _members(
         if field_ttls and (fields := words[::2]):
             expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
             for field, expiry_ms in zip(fields, expiries, strict=True):
-                if expiry_ms != -1:  # -2 means that the field is gone by now. A time in the past removes it.
+                # -1 means no TTL. -2 means that the field is gone, so it gets the expiry 0, which deletes it.
+                if expiry_ms != -1:
                     yield b"HPEXPIREAT", key, b"%d" % max(0, expiry_ms), b"FIELDS", b"1", field
         if cursor == b"0":
             return
@@ -207,15 +208,17 @@ class Plan(NamedTuple):
 
 
 def first_count(kind: Any) -> int:
-    """Return the first page size for a type. Quorate refuses a list or stream range that is too large, but shortens
-    scans."""
+    """Return the size of the first page for a key of type `kind`.
+
+    Lists and streams start small: Quorate refuses a range that is too large, whereas it only shortens a scan.
+    """
     return FIRST_COUNT if kind in (b"list", b"stream") else COUNT_MAX
 
 
 def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[bytes, Plan]:
     """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each.
 
-    The plans ensure that no request has a reply that Redis lacks the memory for.
+    The plans keep every reply small enough to fit into Redis's free memory.
     """
     questions = {key: _size_queries(kind, key) for key, kind in kinds.items()}
     replies = iter(list(server.pipeline_commands(command for commands in questions.values() for command in commands)))
@@ -239,7 +242,7 @@ def _plan(kind: Any, replies: list[Any], room: ReplyLimits) -> Plan:
     if size_bytes // length > room.element_bytes_max:
         refusal = f"Redis would evict other keys to send {size_bytes // length} bytes at once. Raise its maxmemory"
         return Plan(PageSizer(), refusal=refusal)
-    # Redis does not report where the large elements are. If the key exceeds its free memory, all pages are short.
+    # Any page may hold the large elements. So keep all pages short if the key is larger than Redis's free memory.
     count_max = FIRST_COUNT if size_bytes > room.element_bytes_max else COUNT_MAX
     return Plan(PageSizer(first_count(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
 

@@ -1,7 +1,7 @@
 """The passes of an import from Redis: copy all keys, delete those that have gone since, and compare.
 
-Redis keeps serving, so keys may change during the copy. The comparison copies a differing key again. It alone reports
-keys, so a key that was refused is tried again by each run.
+Redis keeps serving, so keys may change during the copy. The comparison copies a differing key again. Only the
+comparison reports refused keys, so every run tries such keys again.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Result(msgspec.Struct):
     rejects_file: str | None = None
     seconds: float = 0
     other_databases: list[int] = []
-    """Databases with keys that were left out, because the URL names one."""
+    """The non-empty databases that were not copied, because the URL selects a single database."""
     libraries: int = 0
     """The number of function libraries that were copied."""
     rejected_libraries: dict[str, str] = {}

@@ -82,8 +82,10 @@ class Server:
             yield from self._exchange("pipeline", window, count)
 
     def pipeline_within(self, requests: Iterable[tuple[Command, int]], reply_bytes_max: int) -> Iterator[Any]:
-        """Pipeline pairs of a command and its expected reply size, with at most `reply_bytes_max` or one reply in
-        flight."""
+        """Pipeline `requests`, which are pairs of a command and the expected size of its reply.
+
+        The outstanding replies total at most `reply_bytes_max`, unless a single reply is larger.
+        """
         commands, total_bytes = list[Command](), 0
         for command, reply_bytes in requests:
             if total_bytes + reply_bytes > reply_bytes_max:
@@ -149,7 +151,7 @@ class Server:
         try:
             self._greet(role)
         except QuorateError:
-            # Otherwise the next command would run without the login, or in the wrong database.
+            # Close the connection, or the next command would run without the login, or in the wrong database.
             self._open.pop(role)[0].close()
             raise
 

@@ -128,7 +128,7 @@ class Source:
             )
         recent = int(info.get("redis_version", "0").partition(".")[0]) >= 7
         health = HealthWatcher(info)
-        # Empty databases count too: an earlier run may have copied keys from them.
+        # Include empty databases, because an earlier run may have copied keys that Redis has deleted since.
         for database in range(DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
             expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_TTLS)
@@ -182,7 +182,7 @@ class ReplyLimits(NamedTuple):
     page_bytes: int = PAGE_BYTES
     """The most bytes that the replies in flight on one connection should have."""
     element_bytes_max: float = inf
-    """Reading a larger string or member could make Redis evict keys."""
+    """The size of the largest string or member that can be read without the risk that Redis evicts keys."""
 
 
 class HealthWatcher:
