@@ -54,7 +54,7 @@ class Overloaded(Unavailable):
 class OutcomeUnknown(QuorateError):
     """A write may or may not have been done: it was sent to at least one replica, but no quorum answered in time."""
 
-    __slots__ = ("repeat",)  # A slot keeps the callback out of the instance's dictionary, so the error can be pickled.
+    __slots__ = ("repeat",)  # With a slot, pickling the error skips the callback, which cannot be pickled.
 
     def __init__(self, *details: object) -> None:
         super().__init__(*details)

@@ -21,9 +21,10 @@ from __future__ import annotations
 from typing import Final
 
 FIRST_LEVEL: Final = 1
-"""The level of a ring, file or report that states no level."""
+"""The feature level that is assumed for a ring, file or report that does not state one."""
 MIGRATING_LEVEL: Final = 9
-"""The level of a migrated ring, until the members have decided its successor at `FEATURE_LEVEL_MIN`."""
+"""The level that a ring gets when it is migrated from an old release. The members then vote to raise it to
+`FEATURE_LEVEL_MIN`."""
 FEATURE_LEVEL_MIN: Final = 10
 """The lowest level whose formats this version writes."""
 LEVEL_0_12: Final = 11

@@ -29,7 +29,8 @@ DEFAULT_BUCKET: Final = b"default"
 ALL_BUCKETS: Final = b""
 """The bucket name that selects all buckets in a listing."""
 BATCH_KEY_PREFIX: Final = b"\0quorate batch "
-"""Begins the names of *batch keys*: tombstones that hold the replies to batches (`node.consistent.groups.batches`)."""
+"""The prefix of internal keys that store the replies to a batch of commands, so that a retry of the batch does not run
+it twice (`node.consistent.groups.batches`)."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
 _SPACE: Final = 0x20
@@ -132,12 +133,15 @@ def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
-    """The storage key of a key from a listing. With `ALL_BUCKETS`, `key` is a storage key that lacks its partition."""
+    """Return the storage key for a `key` that a listing of `bucket` has returned.
+
+    In a listing of `ALL_BUCKETS`, `key` is a storage key without its partition prefix.
+    """
     return partition.to_bytes(2, "big") + key if bucket == ALL_BUCKETS else storage_key(partition, bucket, key)
 
 
 def split_listed_key(bucket: bytes, key: bytes) -> tuple[bytes, bytes]:
-    """(bucket, key) of a key from a listing. With `ALL_BUCKETS`, `key` is a storage key that lacks its partition."""
+    """Return (bucket, key) for a `key` that a listing of `bucket` has returned. See `listed_key` for its format."""
     return split_storage_key(b"\0\0" + key)[1:] if bucket == ALL_BUCKETS else (bucket, key)
 
 

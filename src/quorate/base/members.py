@@ -33,8 +33,7 @@ class Departed(msgspec.Struct, frozen=True):
     number: Number
     id: Text
     owes_since_ms: Count = 0
-    """If the node may still hold the only copy of some writes, the Unix time of its removal in milliseconds; otherwise
-    0.
+    """The Unix time of the removal in milliseconds, if the node may still hold the only copy of some writes. Else 0.
 
     It is set for a node that was unreachable, was declared lost, or left with its whole region. Such a node may still
     connect, but only to hand over its data.

@@ -1,4 +1,4 @@
-"""Escapes users' text for messages, so that a terminal sees no control sequences in it, and a shell no syntax."""
+"""Escapes users' text in messages, so that neither a terminal nor a shell interprets any of it."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class Scheduler(Protocol):
         """Run `callback` in the next iteration, after everything that is already due."""
 
     def call_last(self, callback: Callable[[], None]) -> None:
-        """Like `call_soon`, but `callback` may also run at the end of this iteration. For flushing output."""
+        """Like `call_soon`, but `callback` may already run at the end of this iteration. It is used to flush output."""
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancellable: ...
 
@@ -138,8 +138,10 @@ class Space(IntEnum):
 
 
 class Witness(IntEnum):
-    """Whether a reopened store is current or an old copy. The engine tells from a note kept outside the store until
-    reboot."""
+    """Whether a reopened store is current or an old copy.
+
+    The engine finds out from a note that it keeps outside the store. That note lasts until the machine reboots.
+    """
 
     AGREES = 0
     """The store is as the node's last process left it."""
@@ -189,12 +191,13 @@ class DiskReads(Protocol):
         """Call `on_speed(True)` whenever reads turn out to be slow, and `on_speed(False)` when they are fast again."""
 
     def is_cold(self, row: Row) -> bool:
-        """The answer is a hint: it may stay True for a row that was just warmed. Never raises."""
+        """True if reading `row` would probably wait for the disk. It may be wrong just after `warm`. Never raises."""
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         """Read `row` into the engine's cache in the background, and call `done(row)` on the event loop.
 
-        The value and any error are discarded, because a write may come in between. The caller bounds these reads.
+        The value and any error are discarded, because a write may change the row during the read. The caller must limit
+        the number of concurrent calls.
         """
 
 
@@ -220,7 +223,7 @@ class Engine(Protocol):
         """Yield the pairs with start ≤ key < end as they were when the scan began, in key order or in `reverse`."""
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Like `scan`, for long ranges: it reads far ahead. Only with `caches` do its rows enter the cache."""
+        """Like `scan`, for long ranges: it reads far ahead. Its rows are cached only if `caches` is true."""
 
     def pin(self) -> Pin:
         """Take a snapshot. Raises `Overloaded` if earlier snapshots hold too much memory."""

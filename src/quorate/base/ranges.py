@@ -1,10 +1,10 @@
-"""Types with ranges for the fields of messages between nodes. The decoder refuses any value outside of them.
+"""Bounded types for the fields of messages between nodes. The decoder refuses any value that is out of range.
 
 Every field of a message or record has such a type, which a test checks. So no handler can forget a check. Checks that
 depend on the ring are in `net.checks`.
 
-No node sends what another would refuse: clients' values are checked before they are sent, and counters cannot reach the
-end of their range.
+A correct node never sends a value that is out of range: clients' values are checked before they are sent, and counters
+cannot reach the end of their range.
 """
 
 from __future__ import annotations

@@ -34,7 +34,8 @@ class ReadOnlyMode:
         self.broken = ""
         """Like `reason`, but only for the causes that last until a restart: `ENDED` and `DISK_FAILED`."""
         self.no_growth = ""
-        """Why this node coordinates no writes that add data, or empty. Unlike `reason`, it covers `NEARLY_FULL`."""
+        """The reason why this node refuses writes that add data, or empty. Unlike `reason`, it includes
+        `NEARLY_FULL`."""
 
     def enter(self, cause: Cause, reason: str) -> bool:
         """Add a cause. Returns False if it already applied, and then keeps the first reason."""

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 Divided = Generator[None, None, T]
-"""A computation that yields wherever its caller may let other requests run."""
+"""A long computation, written as a generator. At each `yield`, its caller may let other requests run."""
 
 
 class Wait(Generic[T]):

@@ -1,4 +1,5 @@
-"""Background tasks: the recurring work of a node, which `quorate tasks` lists. The idea is Garage's workers.
+"""Background tasks: the recurring work of a node, which `quorate tasks` lists. They are modelled on the background
+workers of the Garage object store.
 
 A task is a name and a *step*: a function or coroutine (`steps`) that does some work, and returns the milliseconds until
 its next step, or None to stay idle until it is woken. To work in slices, keep a position and return 0.
@@ -33,7 +34,7 @@ TaskState = Literal["running", "scheduled", "idle", "failing", "stopped"]
 
 
 class TaskReport(msgspec.Struct, frozen=True):
-    """One background task of one node."""
+    """The state of one background task, as `quorate tasks` shows it."""
 
     name: str
     state: TaskState
@@ -57,7 +58,7 @@ class Task:
         self._timer: Cancellable | None = None
         self._due_ms = 0.0
         self._woken_ms = self._hurried_ms = inf
-        """The delays that `wake` and `hurry` have requested during a step, or before the start."""
+        """The delays requested by `wake` and `hurry` while a step was running, or before the task started."""
         self._backoff_ms = 0.0
         """The delay before the next retry. Zero unless the last step has failed."""
         self._has_new_error = False
@@ -75,14 +76,14 @@ class Task:
             self._timer.cancel()
 
     def wake(self, delay_ms: float = 0) -> None:
-        """Make sure that another step follows: after `delay_ms`, unless the task has chosen a time itself."""
+        """Schedule a step after `delay_ms`, unless the task has scheduled its next step itself."""
         if self._phase == "idle":
             self._schedule(delay_ms)
         elif self._phase != "scheduled":
             self._woken_ms = min(self._woken_ms, delay_ms)
 
     def hurry(self, delay_ms: float = 0) -> None:
-        """Like `wake`, but also bring a later step forward. A failing task keeps its backoff."""
+        """Like `wake`, but also move a step that is scheduled for later forward. A failing task keeps its backoff."""
         if self._phase == "idle":
             self._schedule(delay_ms)
         elif self._phase != "scheduled":
@@ -135,7 +136,7 @@ class Task:
             run(self._await_step(outcome))
 
     async def _await_step(self, step: RunningStep) -> None:
-        """Like `await step`, but it abandons the step if the task stops, or if a wait raises as it starts."""
+        """Run the coroutine `step` to its end. Abandon it if the task stops, or if starting one of its waits raises."""
 
         def start(wait: Wait[Any], resume: Callable[[Any], None]) -> None:
             try:
@@ -158,7 +159,7 @@ class Task:
         self.record_error(error)
         self._end_step(None)
         if not isinstance(error, StorageError):
-            # Raise it in a separate callback, so that it is not attributed to the code that resumed the step.
+            # Raise the error in a separate callback, so that it is not attributed to the code that resumed the step.
             self._scheduler.call_soon(partial(_raise, error))
 
     def _end_step(self, delay_ms: float | None) -> None:
@@ -180,7 +181,7 @@ def _raise(error: Exception) -> None:
 
 
 class Tasks:
-    """Tasks that start and stop together."""
+    """A group of background tasks that start and stop together."""
 
     def __init__(self, clock: Clock, scheduler: Scheduler) -> None:
         self._clock, self._scheduler = clock, scheduler
@@ -206,7 +207,7 @@ class Tasks:
         return task
 
     def include(self, other: Tasks) -> None:
-        """Report and stop the present tasks of `other` too."""
+        """Add the current tasks of `other` to this group, so that they are reported and stopped with it."""
         self._tasks.update(other._tasks)
 
     def start(self) -> None:

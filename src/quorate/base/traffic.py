@@ -37,7 +37,7 @@ class Traffic:
     def __init__(self, now_ms: float) -> None:
         self.countdown = 1
         self.grown: dict[tuple[int, bytes, bytes], int] = {}
-        """The keys that may have become large: (partition, bucket, key) → bytes written
+        """Maps each (partition, bucket, key) that may have become large to the size of its latest write
         (`node.admin.reports.large_keys`)."""
         self._distance = 1
         # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
@@ -68,7 +68,10 @@ class Traffic:
         self.countdown = 1 + self._random % (2 * self._distance - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
-        """Add the key to `grown` if the write is large or changes a collection. Small writes fill it only halfway."""
+        """Add the key to `grown` if the write is large or changes a collection.
+
+        Small writes may fill only half of `grown`, which leaves room for large ones.
+        """
         is_large = size_bytes >= LARGE_PUT_BYTES
         if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
             self.grown[(partition, bucket, key)] = size_bytes

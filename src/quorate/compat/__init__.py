@@ -1,4 +1,5 @@
-"""Readers of what earlier releases stored. They convert at the boundary, so other code sees one form.
+"""Readers of what earlier releases stored. They convert data as it is loaded, so other code sees only the current
+format.
 
     levels     the feature levels at which no node runs any more
     format_1   records, rings and stores of the first release

@@ -42,7 +42,8 @@ from quorate.storage.documents import load, sealed
 from quorate.values.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
 _PROMISES: Final = (b"promise ", b"promise!")
-"""The key range in which levels below 10 stored Paxos promises for single keys. The next ring version voids them."""
+"""The key range in which levels below 10 stored Paxos promises for single keys. They are obsolete once the ring version
+changes."""
 _decode: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
 
@@ -51,7 +52,7 @@ def migrated_ring(value: RingValue) -> RingValue:
     metadata = _metadata(value)
     if metadata.level >= MIGRATING_LEVEL:
         return value
-    # All other fields keep their bytes: today's types may encode them differently.
+    # Leave all other fields encoded, because today's types might encode them differently and change the digest.
     fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
     changes = {"past": [], "raised_level": MIGRATING_LEVEL, "migration": {"untraced": _untraced_fields(metadata)}}
     migrated = replace(value, body=msgspec.msgpack.encode({**fields, **changes}))
@@ -92,8 +93,7 @@ def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:
 
 
 def _must_bootstrap_again(value: RingValue) -> bool:
-    """True if the migration may give members more replicas under this ring's plan, so that they must bootstrap
-    again."""
+    """True if the migration may assign members more partitions under the ring's plan, so they must bootstrap again."""
     metadata = _metadata(value)
     return metadata.level == FIRST_LEVEL and len(regions_of(metadata.ring)) > 1
 
@@ -115,7 +115,8 @@ def misread_buckets(value: RingValue) -> list[bytes]:
 
 
 def _untraced_fields(metadata: ClusterMetadata) -> tuple[dict[bytes, int], int]:
-    """The fields of `Traces` for all buckets that could have had transactions without leaving traces."""
+    """Return the fields of a `Traces` that lists each bucket in which transactions may have written unmarked
+    records."""
     if metadata.level != UNTRACED_LEVEL:
         return {}, 0
     tables = [table for table in (metadata.buckets, metadata.former) if table is not None]

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 PASS_INTERVAL_MS = 1_000.0
 SLICE_HINTS = 16
-"""The most hints that one iteration of the event loop sends. A client's request waits for at most one such slice."""
+"""The most hints that one iteration of the event loop sends. This bounds the delay for clients' requests."""
 HINT_TIMEOUT_MS = 5_000
 DETOUR_INTERVAL_MS = 60_000.0
 """The time between two passes that redirect the hints of an absent replica."""
@@ -48,7 +48,10 @@ class Delivery:
 
 
 class Handoff:
-    """Runs at most one `Delivery` for each replica. A hint is passed around as its `stored_key` and `stored` bytes."""
+    """Delivers this node's hints, with at most one `Delivery` running for each replica.
+
+    Its methods identify a hint by its key in the store (`stored_key`) and its encoded value (`stored`).
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._ports = parts.ports
@@ -60,13 +63,14 @@ class Handoff:
         self._storage = parts.storage
         self._deliveries: dict[int, Delivery] = {}
         self._served_replicas: set[int] = set()
-        """The replicas that have been offered all their hints since they connected."""
+        """The replicas to which this node has tried to deliver every hint since they connected."""
         self._failed_at: dict[int, bytes] = {}
-        """Replica → the stored key of the hint at which its last pass failed."""
+        """Maps each replica to the key of the hint at which its last delivery failed."""
         self._detour_ms: dict[int, float] = {}
-        """Unreachable replica → when its hints are next redirected, on the monotonic clock."""
+        """Maps each unreachable replica to the monotonic time at which its hints next go to the other replicas."""
         self.on_served: Callable[[int], None] = lambda replica: None
-        """Called when a replica leaves `replicas_with_untried_hints`. It abstains from reads until it learns that."""
+        """Called when this node has tried to deliver all hints for a replica. The replica must be notified, because it
+        answers no reads while it expects hints."""
         self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._progress)
 
     def _wake_all(self) -> float:
@@ -90,7 +94,7 @@ class Handoff:
         self._served_replicas.discard(replica)
 
     def wake(self, replica: int) -> None:
-        """Begin a pass if `replica` has hints, and is either reachable or due for redirection."""
+        """Start delivering the hints for `replica` if it is reachable, or redirect them if it is away too long."""
         redirected = replica in self._view.names and not self._peers.usable(replica) and self._view.is_member
         if not redirected:
             self._detour_ms.pop(replica, None)
@@ -112,13 +116,13 @@ class Handoff:
         return True
 
     def _continue_delivery(self, delivery: Delivery) -> None:
-        """Continue a pass in a later iteration of the event loop, when clients have had their share of the time."""
+        """Schedule the next step of a delivery. The throttle for bulk transfers decides when it runs."""
         if not delivery.is_scheduled:
             delivery.is_scheduled = True
             self._transfers.step().start(lambda _: self._step(delivery))
 
     def _step(self, delivery: Delivery) -> None:
-        """Continue a pass unless it has ended. After an exception, the next pass skips the hint that caused it."""
+        """Run one step of a delivery, unless it has ended. If a hint causes an exception, the next pass skips it."""
         delivery.is_scheduled = False
         if self._deliveries.get(delivery.replica) is not delivery:
             return
@@ -202,8 +206,10 @@ class Handoff:
         return [delivery.replica]
 
     def _message(self, number: int, member: int, key: bytes, hint: Hint, timeout_ms: int) -> PeerMessage:
-        """Build the `Write` that delivers a hint. It has the bucket's current flags: outdated ones could drop
-        siblings."""
+        """Build the `Write` that delivers a hint.
+
+        It uses the bucket's current flags, because the flags stored with the hint may be outdated and drop siblings.
+        """
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
     def _merge_here(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
@@ -227,7 +233,7 @@ class Handoff:
         self._on_outcome(delivery, stored_key, stored, gone=True)
 
     def _on_outcome(self, delivery: Delivery, stored_key: bytes, stored: bytes, *, gone: bool) -> None:
-        """Finish with one hint, whether or not it was delivered. If `gone`, it is no longer needed and is removed."""
+        """Record the result of sending one hint. `gone` means that the hint is no longer needed, so it is removed."""
         replica, key = split_hint_key(stored_key)
         delivery.in_flight -= 1
         delivery.bytes_in_flight -= len(stored)

@@ -28,7 +28,7 @@ REQUESTS_PER_TICK: Final = 100
 
 
 class Load:
-    """The counters, budgets and limits of one node."""
+    """Measures one node's load, and holds its limits on concurrency, client memory, retries and background work."""
 
     def __init__(self, ports: Ports, peers: Peers) -> None:
         now_ms = ports.clock.monotonic_ms()
@@ -50,7 +50,7 @@ class Load:
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
-        """Count a request. Returns 0 if it is not to be timed, or else how many requests its latency stands for."""
+        """Count a request, and return its weight in the latency sample: 0 if it is not sampled."""
         self.requests_made += 1
         every = self.observed_every
         if every > 1 and self.requests_made % every:

@@ -1,4 +1,4 @@
-"""The parts of a node that coordinator, replica, handoff and repair share."""
+"""The components of a node that its coordinator, replica, hinted handoff and repair all use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from quorate.dynamo.store.storage import Storage
 
 
 class Parts:
-    """Bundles the shared parts. A node builds each once, in the order of the arguments."""
+    """Holds a node's shared components. The node builds each of them once, in the order of the arguments."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The flags of a replicated write. They determine how a replica merges it, and a hint stores them with it."""
+"""The flags of a replicated write. They determine how a replica merges the write, and are also stored in hints."""
 
 from __future__ import annotations
 

@@ -11,9 +11,10 @@ which is stored under the name alone. A new id is the version of the ring that i
 
 An `Entry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all buckets
 takes constant work. Likewise, a *wildcard* has an entry for all buckets with a prefix, and the longest prefix applies.
-The entry of a bucket that stays empty is removed in the end (`node.upkeep.buckets.vacant_buckets`).
+The entry of a bucket that stays empty is eventually removed (`node.upkeep.buckets.vacant_buckets`).
 
-A range delete would not do: buckets share hash trees, and a node that was away would bring the records back.
+Deleting a bucket's key range would not work: buckets share Merkle trees, and a node that was down would bring the
+records back.
 """
 
 from __future__ import annotations
@@ -37,11 +38,11 @@ ENTRIES_MAX: Final = 20_000
 FREED_TOGETHER_MAX: Final = 128
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 _WILDCARD_SUFFIX: Final = b"*:"
-"""A bucket's name may contain a `*`, but no colon."""
+"""Ends the name of a wildcard. The colon keeps it distinct from bucket names, which may contain `*` but no colon."""
 
 
 def wildcard(prefix: bytes) -> bytes:
-    """The name that stands for all buckets with this prefix. Unless that is empty, it needs feature level 11."""
+    """Return the name that stands for all buckets with this prefix. A non-empty prefix needs feature level 11."""
     return prefix + _WILDCARD_SUFFIX if prefix else ALL_BUCKETS
 
 
@@ -62,7 +63,10 @@ def prefix_lengths(names: Iterable[bytes]) -> list[int]:
 
 
 def inherited(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
-    """The value of the longest other wildcard that covers `name`, or `shared`. `lengths` are `prefix_lengths`."""
+    """Return the value that `name` inherits from the longest matching wildcard other than itself, or else `shared`.
+
+    `lengths` is the result of `prefix_lengths` for the keys of `values`.
+    """
     prefix = name.removesuffix(_WILDCARD_SUFFIX)
     for length in lengths:
         covering = prefix[:length] + _WILDCARD_SUFFIX
@@ -103,9 +107,11 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     closed_at: Count | UnsetType = UNSET
     """The ring version that added the buckets to `closed`."""
     freed: Count | UnsetType = UNSET
-    """The value of `closed_at` when entries were last removed. Epochs up to this id count as dropped unless in use."""
+    """The value of `closed_at` when entries were last removed. Any epoch up to this id is dropped, unless its bucket's
+    entry still lists it."""
     prefix_lengths: Annotated[list[Count], Meta(max_length=BUCKET_NAME_BYTES_MAX)] | UnsetType = UNSET
-    """`prefix_lengths(buckets)`, so that a request need not search for wildcards. Unset if there are none."""
+    """The lengths of the wildcards' prefixes, longest first, so that a request need not search `buckets` for wildcards.
+    Unset if there are none."""
 
     def entry(self, name: bytes) -> Entry:
         if self.prefix_lengths is UNSET or name in self.buckets:
@@ -155,7 +161,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
     def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
         """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
-        previous epochs. `names` may have wildcards, to which `spared` are the exceptions."""
+        previous epochs. `names` may include wildcards, which skip the buckets in `spared`."""
         emptied = [*names, *matching(names, self.buckets)]
         entries = self.buckets | {name: replace(self.entry(name), live=version, changed=version) for name in emptied}
         entries |= {name: self.entry(name) for name in matching(names, spared)}
@@ -217,7 +223,7 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(self, closed=names, closed_at=version)
 
     def without(self, names: Collection[bytes]) -> BucketEpochs:
-        """Remove the entries of the closed buckets in `names`, and reopen all buckets."""
+        """Remove the entries of `names`, which must be in `closed`. Also clear `closed`, so that writes resume."""
         return replace(
             self,
             buckets={name: entry for name, entry in self.buckets.items() if name not in names},

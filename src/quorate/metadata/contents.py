@@ -77,20 +77,20 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     used_bucket_epochs: BucketEpochs | msgspec.UnsetType = msgspec.field(
         default=msgspec.UNSET, name="used_bucket_generations"
     )
-    """The field behind the property `bucket_epochs`. It stays unset until a bucket is deleted or replaced."""
+    """Backs the property `bucket_epochs`. It stays unset until a bucket is deleted or replaced."""
     used_indexes: IndexTable | msgspec.UnsetType = msgspec.UNSET
-    """The field behind the property `indexes`. It stays unset until an index is created."""
+    """Backs the property `indexes`. It stays unset until an index is created."""
     used_switching: Annotated[dict[BucketOrAll, Count], msgspec.Meta(max_length=BUCKETS_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
-    """The field behind the property `switching`. It is unset while no bucket is listed there."""
+    """Backs the property `switching`. It is unset while that mapping is empty."""
     last_conversion: Count | msgspec.UnsetType = msgspec.UNSET
     """The ring version that began the last completed change of a bucket's `conflicts` mode. Such a change waits for
     every member, so all have reached this version."""
     migration: Migration | msgspec.UnsetType = msgspec.UNSET
     """Set only in a cluster that was migrated from below feature level 9."""
     used_redis: RedisSettings | msgspec.UnsetType = msgspec.UNSET
-    """The field behind the property `redis`."""
+    """Backs the property `redis`, which holds the cluster-wide settings of the Redis front ends."""
 
     @property
     def redis(self) -> RedisSettings:
@@ -234,7 +234,7 @@ class ProposalOutcome(Enum):
     DECIDED = auto()
     """The proposal was decided, possibly through another proposer."""
     PASSED_OVER = auto()
-    """Another ring was decided in its place."""
+    """A different ring was decided for the proposal's version."""
     UNKNOWN = auto()
 
 

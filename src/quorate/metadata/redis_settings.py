@@ -1,4 +1,4 @@
-"""The settings of the Redis front ends that the cluster's metadata holds."""
+"""The Redis settings that apply to the whole cluster, and are therefore stored in its metadata."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ class RedisSettings(msgspec.Struct, frozen=True):
     as_redis: bool = False
     """True if the cluster presents itself as one Redis server, instead of a Redis Cluster."""
     events: Text = ""
-    """The letters of `notify-keyspace-events`, with A spelled out."""
+    """The value of `notify-keyspace-events`, with the alias `A` expanded to the event classes that it stands for."""
 
     @property
     def shown_events(self) -> str:
-        """`events` as CONFIG GET shows them."""
+        """`events` as CONFIG GET shows it, with the full set of event classes abbreviated to `A`."""
         return self.events.replace(ALL_CLASSES, "A")

@@ -23,7 +23,7 @@ from quorate.base.ranges import Reason, Text
 from quorate.net.handshake import MACS_MAX
 
 ACCEPTED_MAX: Final = MACS_MAX
-"""The number of pairs that a cluster accepts during a rotation."""
+"""How many `ClusterSecret`s a cluster accepts at once, which is needed during a rotation."""
 KEY_BYTES: Final = 32
 _ID_DIGITS: Final = 32
 

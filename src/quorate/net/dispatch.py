@@ -36,7 +36,7 @@ class Dispatch:
         self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False
         """Called with each message from one of `newcomers`. If it returns True, the message is not handled."""
         self.parks: Callable[[int, Any, float], bool] | None = None
-        """Set while the disk is slow. If it returns True for a message, it delivers that message again later."""
+        """A hook that is set while the disk is slow. If it returns True, it has queued the message to deliver later."""
         self.replier = 0
         """The number of the member that sent the latest reply."""
         self.reply_age_ms = 0.0

@@ -45,7 +45,7 @@ class FairShare:
     def _slice(self) -> None:
         assert self._yielded_ms is not None
         if self._ports.tasks.stopped:
-            return  # The store may be closed.
+            return  # The node has stopped, so the handlers could find the store closed.
         now_ms = self._ports.clock.monotonic_ms()
         ends_ms = now_ms + min(SLICE_MAX_MS, now_ms - self._yielded_ms)
         try:

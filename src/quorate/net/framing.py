@@ -5,8 +5,8 @@ and a body. Handshake frames have the same format, so the estimate of the sender
 one.
 
 Invariants:
-- A length is checked as soon as its four bytes arrive. A peer can make the reader hold at most `limit_bytes` and one
-  chunk, whatever length it declares.
+- A length is checked as soon as its four bytes arrive. Whatever length a peer declares, the reader buffers at most
+  `limit_bytes` plus one chunk.
 - Each byte is copied at most twice. Whole frames are sliced out of their chunk, and a frame that spans chunks grows in
   one bytearray.
 - A bytearray is never resized after a body was sliced from it, because a logged traceback may keep that view alive.

@@ -20,8 +20,8 @@ new key, and the acceptor answers with one that it knows.
 
 Each HMAC-SHA256 covers the prover's role, the exact bytes of both hellos, and the acceptor's TLS certificate (as in RFC
 5929). So a proof cannot be replayed, reflected, relayed or downgraded, and TLS needs no certificate authority. The
-dialer proves first, so merely connecting yields nothing to guess a key from. A fake acceptor does receive one proof
-from a candidate, which is why the cluster secret must be long and random.
+dialer proves first, so an attacker who merely connects gets no HMAC against which to test guessed keys. A fake acceptor
+does receive one proof from a candidate, which is why the cluster secret must be long and random.
 
 Some refusals make a node stop for good, such as the news of its removal. They are sent only after the dialer's proof,
 and carry an HMAC (`HandshakeRefused.proven`).
@@ -331,7 +331,7 @@ class Handshake:
             )
 
     def _check_level(self, hello: Hello) -> None:
-        """Refuse a peer whose feature level is too low. A candidate has no ring, so its highest level counts."""
+        """Refuse a peer whose feature level is too low. A joining node is judged by the highest level it supports."""
         level = hello.wire_version if hello.number == CANDIDATE else hello.wire_version_min
         if level < FEATURE_LEVEL_MIN and not self._identity.admits_lower_levels:
             raise self._refused(

@@ -46,7 +46,10 @@ class Operation(Protocol):
 
 
 class IdBlock:
-    """An operation that also gets the replies to the `BLOCK_MASK` ids after its own, whose low bits are 0."""
+    """An operation that owns a block of request ids, and receives the replies to all of them.
+
+    The block is the operation's own id, a multiple of `BLOCK_MASK` + 1, and the `BLOCK_MASK` ids that follow.
+    """
 
 
 class RequestTable:
@@ -93,7 +96,7 @@ class RequestTable:
         return number
 
     def add_block(self, operation: Operation) -> int:
-        """Like `add`, for an `IdBlock`."""
+        """Like `add`, but reserve a whole block of request ids for the operation (`IdBlock`)."""
         self._next_id |= BLOCK_MASK
         number = self.add(operation)
         self._next_id |= BLOCK_MASK
@@ -119,7 +122,10 @@ class RequestTable:
         self.slot(delay_ms).append(number)
 
     def slot(self, delay_ms: float) -> list[int]:
-        """The ids that are due after `delay_ms`. More may be appended until the last of them has been called."""
+        """Return the timer wheel's list of the ids that are due after `delay_ms`.
+
+        The caller may append ids to the list until its last id has been handled.
+        """
         if not self._running:
             self._running = True
             self._started_ms = self._clock.monotonic_ms()
@@ -132,11 +138,11 @@ class RequestTable:
         return slot
 
     def close(self, number: int) -> None:
-        if number in self.pending:  # Compiled, this is twice as fast as `pop`.
+        if number in self.pending:  # In compiled code, this is twice as fast as `pop`.
             del self.pending[number]
 
     def on_disconnected(self, member: int, numbers: list[int] | None = None) -> None:
-        """Notify the operations `numbers`, or else all."""
+        """Tell the operations with the ids `numbers` (by default, all operations) that `member` has disconnected."""
         failure: Exception | None = None
         for operation in self.operations(list(self.pending) if numbers is None else numbers):
             try:

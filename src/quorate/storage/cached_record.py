@@ -6,8 +6,10 @@ import msgspec
 
 
 class CachedRecord(msgspec.Struct, frozen=True, gc=False):
-    """A cached record. Unlike a tuple, this struct is skipped by the garbage collector, which saves 11 ms per
-    50,000."""
+    """A cached record.
+
+    Unlike a tuple, this struct is skipped by the garbage collector, which saves 11 ms per 50,000 records.
+    """
 
     digest: int
     marker: int

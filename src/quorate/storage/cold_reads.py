@@ -1,9 +1,10 @@
-"""Parks work while the rows that it needs are read in the background, so the event loop never waits for the disk.
+"""Queues (*parks*) work while its rows are read in the background, so the event loop never waits for the disk.
 
 A row is *cold* if it is in no cache. The background read only fills the engine's cache, and the work then reads the row
 as usual. So a wrong guess costs time, but never returns a stale value. While the disk is fast, nothing is parked.
 
-Parked work has *lanes*, usually its keys. Work that shares a lane runs in the order of its arrival.
+Each piece of parked work names its *lanes*, which are usually its keys. Work that shares a lane runs in order of
+arrival.
 """
 
 from __future__ import annotations
@@ -21,13 +22,14 @@ from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
 Find = Callable[[], list[Row]]
-"""Returns the cold rows that some work needs. It is called again when they are warm, as they may refer to others."""
+"""Returns the uncached rows that some work needs. It is called again after they are read, as they may refer to
+others."""
 
 _ROUNDS_MAX: Final = 16
 _ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
-"""The most concurrent reads for one piece of work, so that a large one leaves threads to the others."""
+"""The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads."""
 WARM_REQUESTS: Final = 50_000
-"""After this many requests in a row that needed no disk, the checks end until the engine reports slow reads again."""
+"""After this many consecutive requests without a disk read, stop checking for cold rows until reads are slow again."""
 
 
 class _Parked:
@@ -44,7 +46,7 @@ class _Parked:
 
 
 class ColdReads:
-    """The work on one node that waits for the disk."""
+    """Holds the requests and background work that wait for rows to be read from the disk."""
 
     def __init__(self, ports: Ports, commits: CommitQueue, cache: RecordCache) -> None:
         self._commits = commits
@@ -58,7 +60,7 @@ class ColdReads:
         self.write_rows: list[Callable[[bytes], list[Row]]] = []
         """Hooks that return the other rows that a write of a storage key reads, such as its index entries."""
         self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
-        """A hook that returns the cold rows that the record of a storage key refers to. The record is warm."""
+        """A hook that returns the uncached rows to which a key's record refers. The record itself must be cached."""
         self.requests: dict[_Parked, float] = {}
         """The parked requests with their deadlines, oldest first."""
         self._size_bytes = 0
@@ -86,7 +88,7 @@ class ColdReads:
         return not self._commits.holds(row[1]) and self._reads.is_cold(row)
 
     def cold_for(self, keys: Iterable[bytes], writes: bool) -> list[Row]:
-        """The cold rows that reads or writes of these storage keys need."""
+        """Return the uncached rows that are needed to read these storage keys, or to write them if `writes` is true."""
         found: list[Row] = []
         for key in keys if self._is_slow else ():
             if self._cache.get(key) is None and self._is_cold((Space.DATA, key)):
@@ -104,9 +106,10 @@ class ColdReads:
     # --- Waiting ---
 
     def parks(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None], size_bytes: int = 0) -> bool:
-        """Park a request, or return False if it can run now.
+        """Queue a request that must wait for the disk, and return True. Returns False if it can run now.
 
-        Later, `resume(True)` runs it. `resume(False)` refuses it, because too many requests wait or it is too late.
+        Later, `resume(True)` is called to run the request, or `resume(False)` to refuse it because too many requests
+        are waiting or it has waited too long.
         """
         rows = find()
         if not rows and self._lanes.keys().isdisjoint(lanes):
@@ -131,7 +134,10 @@ class ColdReads:
         return True
 
     def when_warm(self, find: Find, resume: Callable[[bool], None]) -> None:
-        """Call `resume(True)` when the rows are warm, possibly now. It never refuses, so callers bound their number."""
+        """Call `resume(True)` once the rows from `find` are cached, possibly immediately.
+
+        Unlike `parks`, this never refuses, so callers must limit how much work they queue.
+        """
         if self._is_slow:
             self._advance(_Parked([], find, resume))
         else:
@@ -174,7 +180,7 @@ class ColdReads:
                 self._ports.scheduler.call_soon(partial(self._advance, work))
 
     def _advance(self, work: _Parked) -> None:
-        """Read the next rows that `work` needs. If there are none, resume it, unless earlier work is in its lanes."""
+        """Read the next rows that `work` needs. If there are none, resume it, unless earlier work shares a lane."""
         if work.has_ended or work.reading or self._ports.tasks.stopped:
             return
         if work.rounds < _ROUNDS_MAX:
@@ -197,7 +203,10 @@ class ColdReads:
         work.resume(may_run)
 
     def _drain(self, lane: object) -> None:
-        """Resume all work in `lane` that is ready. At one for each iteration, a busy key would never catch up."""
+        """Resume all work in `lane` that is ready.
+
+        Resuming only one request in each iteration of the event loop would never clear the queue of a busy key.
+        """
         for work in list(self._lanes.get(lane, ())):
             self._advance(work)
             if not work.has_ended:
@@ -214,7 +223,7 @@ class ColdReads:
         for work, deadline_ms in list(self.requests.items()):
             if deadline_ms > now_ms or self._ports.tasks.stopped:
                 return
-            for row in work.seen:  # A hanging disk must not keep refused requests in memory.
+            for row in work.seen:  # Release the refused request, even if its disk reads never finish.
                 if work in self._readers.get(row, ()):
                     self._readers[row].remove(work)
             self._ports.count("requests_shed")

@@ -7,8 +7,9 @@ Invariants:
 - If the engine fails, every callback gets `durable=False`, and the node enters read-only mode.
 - Every callback runs, even if another one raises.
 
-Rejected: one engine write per request (four times the cost); a thread per commit (the hand-over costs more than an
-unsynced write); requesting the next fsync only after the last has ended (an eighth fewer puts at 64 in flight).
+Three alternatives are slower. One engine write per request costs four times as much. Handing each commit to a thread
+costs more than an unsynced write. Requesting an fsync only after the previous one has ended gives an eighth fewer puts,
+with 64 in flight.
 """
 
 from __future__ import annotations
@@ -48,23 +49,23 @@ class CommitQueue:
         self._waiters: list[Waiter] = []
         self._synced_waiters: list[Waiter] = []
         self._held_back: list[Waiter] = []
-        """Waiters for an fsync that cannot be requested until an earlier one has ended."""
+        """The callbacks whose fsync is not requested yet, because `_SYNCS_ASKED_MAX` requests are already in flight."""
         self._syncs_asked = 0
         self._unsynced = 0
         self._scheduled = False
         self.journal_row: Callable[[], WriteOperation | None] | None = None
-        """A hook that returns the journal's row for each batch."""
+        """A hook that returns the row to add to each batch for the Merkle trees' journal (`dynamo.store.journal`)."""
         self.failed = False
         self.number = 0
         """The sequence number of the batch that is currently being filled."""
         self.derive: Callable[[list[tuple[bytes, bytes | None]]], list[WriteOperation]] | None = None
         """A hook that returns the secondary index rows to add to a batch of writes. None if no bucket has an index."""
         self.on_writing: Callable[[Iterable[bytes]], None] | None = None
-        """A hook that gets the data keys of each batch."""
+        """A hook that is called with the data keys of each batch, just before the batch is written."""
         self.observe: Callable[[dict[bytes, bytes | None]], None] | None = None
         """A hook that gets the records of each batch before they are stored. It may add to the batch by `put_meta`."""
         self.data_writes = 0
-        """How many data keys were written. While it stays the same, a scan would find nothing new."""
+        """The number of writes to data keys so far. While it stays the same, an earlier scan is still up to date."""
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, including queued writes. Raises `StorageError`."""

@@ -16,7 +16,7 @@ _checksum: Final[Callable[[bytes], bytes]] = xxh3_64_digest
 
 
 def sealed(document: bytes, key: bytes = b"") -> bytes:
-    """`document` with its checksum, ready to be stored. The checksum also covers `key`, if one is given."""
+    """Return `document` with a checksum in front, ready to be stored. The checksum also covers `key`, if given."""
     return _checksum(key + document if key else document) + document
 
 

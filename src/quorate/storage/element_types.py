@@ -51,9 +51,9 @@ class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class Expiry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """One lifetime of a collection or counter, from creation to expiry. A write after expiry begins a new one.
+    """The TTL of a collection or counter. It covers one *lifetime*: a write after expiry begins a new one.
 
-    Under the name of a hash field, it is that field's TTL (`values.expiry.fields`).
+    If it is stored under the name of a hash field, it is the TTL of that field (`values.expiry.fields`).
     """
 
     since: Count
@@ -93,7 +93,10 @@ Checkpoint = tuple[_Counter, Count, Amount]
 
 
 class SumWithReset(Sum, frozen=True, tag=5):
-    """A shard with its observed reset built in. `total` sums all its increments, and `amount` those after the reset."""
+    """A counter shard that also records its last reset.
+
+    `total` is the sum of all its increments, and `amount` the sum of those after the reset.
+    """
 
     total: Amount
     reset: Count = 0

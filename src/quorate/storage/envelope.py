@@ -9,8 +9,8 @@ Invariants:
 - check = digest XOR mix(marker), where `mix` is a bijection with mix(0) = 0. So one hash of the body serves as both
   digest and checksum, and the check covers the marker too.
 
-Rejected: relying on the engine's block checksums, which neither cover the path from the block to the node nor identify
-the damaged record.
+The engine's own block checksums are not enough: they do not protect a record after it has left the block, and do not
+show which record is damaged.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def pack(digest: int, local_actor: int, body: bytes) -> bytes:
     if local_actor:
         marker = local_actor.to_bytes(8, "big")
         digest ^= _mix(marker)
-    return b"\x01%b%b%b" % (digest.to_bytes(8, "big"), marker, body)  # Compiled, this is faster than `_HEADER.pack`.
+    return b"\x01%b%b%b" % (digest.to_bytes(8, "big"), marker, body)  # When compiled, faster than `_HEADER.pack`.
 
 
 def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:

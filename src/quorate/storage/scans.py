@@ -1,4 +1,7 @@
-"""Divides scans into slices that wait for the disk only briefly. A scan cannot leave the event loop, as a get can."""
+"""Divides scans into slices, each of which waits for the disk only briefly.
+
+A scan always reads on the event loop. Unlike a get, it cannot have its rows read by a background thread.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ _QUEUE_PAUSE_MS: Final = 1.0
 
 
 class Slice:
-    """Measures the event loop's waits for the disk from now on. Limits on rows and bytes bound the processor time."""
+    """One slice of a scan. It measures how long the event loop has waited for the disk since the slice began.
+
+    Callers limit a slice's processor time separately, by counting rows and bytes.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._reads = engine.reads
@@ -24,27 +30,28 @@ class Slice:
         self._first_row_ms = -1.0
 
     def is_over(self) -> bool:
-        """True if the scan should let other work run. Ask only after some progress: one seek can take longer."""
+        """True if the scan should let other work run. Read some rows first, as one seek can use up the slice."""
         return self._reads.waited_ms - self._began_ms >= SCAN_WAIT_MS_MAX
 
     def ends_before_row(self) -> bool:
-        """Like `is_over`, for a request that seeks anew for each slice. Call it before each row.
+        """Like `is_over`, for a scan that starts each slice with a new seek. Call it before each row.
 
-        The first seek does not count. Otherwise a slice would return one row of the block that it has waited for.
+        The time of that seek is not counted. Otherwise a slice could wait for a whole block and return only one row.
         """
         if self._first_row_ms < 0:
             self._first_row_ms = self._reads.waited_ms
         return self._reads.waited_ms - self._first_row_ms >= SCAN_WAIT_MS_MAX
 
     def rest_ms(self) -> float:
-        """The pause after which background work has held up requests for only a quarter of the time."""
+        """How long to pause after this slice, so that a background scan blocks requests only a quarter of the time."""
         return min(_PAUSE_PER_WAIT * (self._reads.waited_ms - self._began_ms), _PAUSE_MS_MAX)
 
 
 class ScanQueue:
-    """Runs requests' scans in order, and pauses whenever the event loop has waited for the disk as long as a slice.
+    """Runs the scans of requests in order, and pauses after each `SCAN_WAIT_MS_MAX` spent waiting for the disk.
 
-    Otherwise all scans that arrive together would run in one iteration, and a key in memory would wait for their sum.
+    Otherwise all scans that arrive together would run in one iteration of the event loop, and even a get of a cached
+    key would wait for all of them.
     """
 
     def __init__(self, ports: Ports) -> None:
@@ -54,7 +61,7 @@ class ScanQueue:
         self._is_paused = False
 
     def run(self, scan: Callable[[bool], None]) -> None:
-        """Call `scan(True)` now or soon. `scan(False)` refuses it, because too many scans wait."""
+        """Call `scan(True)` now or soon. If too many scans are waiting, call `scan(False)` to refuse this one."""
         if not self._waiting and not self._time.is_over():
             scan(True)
         elif len(self._waiting) >= COLD_REQUESTS_MAX:
@@ -74,7 +81,7 @@ class ScanQueue:
         if self._ports.tasks.stopped:
             return
         try:
-            # Scans from memory wait for nothing, so their number is limited too.
+            # Also limit the number of scans, because scans of cached rows never reach the limit on disk waits.
             for _ in range(min(len(self._waiting), SCAN_CHUNK_RECORDS)):
                 if not self._time.is_over():
                     self._waiting.popleft()(True)
@@ -83,7 +90,10 @@ class ScanQueue:
 
 
 def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max: int) -> list[tuple[bytes, bytes]]:
-    """One slice of a range as it is now. It is empty only if the range is. Raises `StorageError`."""
+    """Return the first rows of a range, as many as one slice allows. Raises `StorageError`.
+
+    The result is empty only if the range is empty.
+    """
     time, found, size_bytes = Slice(engine), [], 0
     for row in engine.scan(space, start, end) if start < end else ():
         found.append(row)
@@ -117,7 +127,7 @@ class Cursor:
     def read(self, rows_max: int = SCAN_CHUNK_RECORDS, bytes_max: int = SCAN_CHUNK_BYTES) -> list[tuple[bytes, bytes]]:
         """Return the next rows: at least one, unless the range has no more. Raises `StorageError`."""
         time, found, size_bytes = Slice(self._engine), [], 0
-        # A failed iterator is not kept, because it would seem to have reached the end.
+        # Detach the iterator while reading. If it raises, it must not be reused: it would look exhausted.
         rows, self._rows = self._rows or self._engine.bulk_scan(self._space, self.position, self._end), None
         for row in rows:
             found.append(row)

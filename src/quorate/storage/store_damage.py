@@ -18,6 +18,6 @@ class StoreDamage:
         self.has_other_replicas: Callable[[bytes], bool] = lambda key: True
 
     def check_absent(self, key: bytes) -> None:
-        """For a `key` that was not found: raise `DamagedRecord` if it may have been lost and has no other replica."""
+        """Raise `DamagedRecord` if the missing `key` may have been lost to damage and has no other replica."""
         if any(start <= key < end for start, end in self.lost_ranges) and not self.has_other_replicas(key):
             raise DamagedRecord("the key may have been in a damaged file, and it has no other replica")

@@ -11,7 +11,7 @@ from typing import Final
 
 WINDOW_MS: Final = 250.0
 WINDOWS_KEPT: Final = 240
-"""The windows that make up one minute."""
+"""How many measuring windows of `WINDOW_MS` are kept. Together they cover one minute."""
 TOLERANCE: Final = 1.5
 RATE_MIN_PER_S: Final = 250.0
 """The lowest rate, a few percent of a node's capacity. It keeps repair going when clients are slow anyway."""
@@ -24,7 +24,7 @@ SAMPLES_MAX: Final = 512
 
 
 class BackgroundAdmission:
-    """The rate of background work, in operations a second, shared by everything that is not a client's request."""
+    """Limits the operations per second of background work: everything that is not a client's request."""
 
     def __init__(self, now_ms: float) -> None:
         self.rate_per_s = RATE_FIRST_PER_S

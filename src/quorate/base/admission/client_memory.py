@@ -8,8 +8,8 @@ below `CLIENT_UNCOUNTED_BYTES` is not counted, so small requests are served even
 - If there is no room, the connection that has freed nothing for the longest time is closed. If that time is below
   `CLIENT_STALLED_MS`, the connection that needs the room is closed instead.
 
-Redis closes the largest client, which under overload is the one whose upload is nearly done. Making all wait could
-deadlock, because incomplete commands can fill the memory.
+Redis closes the largest client, which under overload is the one whose upload is nearly done. Making all connections
+wait instead could deadlock, because incomplete commands can fill the memory.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ class MemoryHolder(Protocol):
 
 
 class ClientMemory:
-    """The clients' memory on one node. `bytes_max` limits all connections together, and `connection_bytes_max` each."""
+    """Accounts for the memory that a node's clients use.
+
+    `bytes_max` limits all connections together, and `connection_bytes_max` limits each one.
+    """
 
     def __init__(
         self,

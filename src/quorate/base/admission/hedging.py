@@ -1,8 +1,8 @@
-"""Decides when a slow replica causes an extra request (a retry, or a duplicate that hedges), and how many there are.
+"""Decides when to send an extra request (a retry or a hedge) because a replica is slow, and limits their number.
 
 A get that takes longer than the 95th percentile asks one more replica. That helps when one replica is slow, but
-overloads the cluster when all are (scylladb#5715). So extra requests take tokens, which only regular requests add, and
-the extra load is at most a fixed fraction of the regular load.
+overloads the cluster when all are (scylladb#5715). So each extra request costs a token, and only regular requests earn
+tokens. That limits the extra load to a fixed fraction of the regular load.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ DISK_REST_MS: Final = 20.0
 
 
 class Transfers:
-    """The queue of waiting steps. It needs no limit, because each caller limits the blocks that it works on."""
+    """Runs the steps of bulk copies in turn. The queue needs no limit, as each caller limits its blocks in flight."""
 
     def __init__(self, ports: Ports) -> None:
         self._ports = ports

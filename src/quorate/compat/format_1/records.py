@@ -21,11 +21,11 @@ _OldSibling = tuple[int, int, int, bytes, str, int, int, int]
 """A sibling of format 1: actor, counter, time, value, content type, kind, expiry and operation id."""
 _decode_record: Final = msgspec.msgpack.Decoder(tuple[dict[int, int], list[_OldSibling]]).decode
 _decode_hint: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes]).decode
-"""A hint of format 1 is its time of creation, its flags, its marker and its record."""
+"""Decodes a hint of format 1 into (creation time, flags, actor, encoded record)."""
 
 
 def converted_record(body: bytes) -> bytes | None:
-    """The record of format 1 in `body`, in format 2. None if `body` holds anything else."""
+    """Convert the encoded record `body` from format 1 to format 2. Returns None if it is not a record of format 1."""
     if not is_format_1(body):
         return None
     try:
@@ -45,7 +45,7 @@ def converted_record(body: bytes) -> bytes | None:
 
 
 def converted_hint(stored_key: bytes, stored: bytes) -> Hint | None:
-    """The hint of format 1 in `stored`, in format 2. None if it is damaged, or converted already."""
+    """Convert the hint in `stored` from format 1 to format 2. Returns None if it is damaged or already converted."""
     encoded = stored[_CHECK_BYTES:]
     if xxhash.xxh3_64_digest(encoded, xxhash.xxh3_64_intdigest(stored_key)) != stored[:_CHECK_BYTES]:
         return None
@@ -58,10 +58,10 @@ def converted_hint(stored_key: bytes, stored: bytes) -> Hint | None:
 
 
 def converted_key(stored_key: bytes, ring: Ring) -> bytes:
-    """The storage key in format 2.
+    """Convert a storage key from format 1 to format 2.
 
     In format 1, every key of the default bucket that contains a colon had `default:` in front of its Redis name. Now
-    `:1:cache` and `default:x` are names by themselves, and the name decides the partition.
+    `:1:cache` and `default:x` need no such prefix. The name determines the partition, so these keys may move.
     """
     _, bucket, key = split_storage_key(stored_key)
     if bucket != DEFAULT_BUCKET or b":" not in key:

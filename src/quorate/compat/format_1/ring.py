@@ -1,4 +1,4 @@
-"""The ring of data format 1, and the votes on its successor.
+"""Converts a ring of data format 1, and a node's Paxos vote on its successor.
 
 Nodes identify a ring by the digest of its bytes, and each node converts its own copy. The result is therefore built
 from plain dictionaries: it must not change when today's types get new fields.
@@ -39,7 +39,10 @@ def is_format_1(value: RingValue) -> bool:
 
 
 def converted_ring(value: RingValue, secret: bytes) -> RingValue:
-    """`value` in format 2 and migrated (`compat.rings`), for a cluster with this secret. Raises `PeerError`."""
+    """Convert the ring `value` to format 2, and migrate it (`compat.rings`).
+
+    `secret` is the cluster secret. Raises `PeerError`.
+    """
     if not is_format_1(value):
         return migrated_ring(value)
     old = msgspec.msgpack.decode(value.body)
@@ -53,8 +56,10 @@ def converted_ring(value: RingValue, secret: bytes) -> RingValue:
 
 
 def founding_ring(ring: Ring, secret: bytes) -> RingValue:
-    """The converted first ring of a cluster, rebuilt from the part that cluster files of format 1 hold. Raises
-    `PeerError`."""
+    """Rebuild a cluster's first ring from the `ring` in a cluster file of format 1, and convert it.
+
+    Raises `PeerError`.
+    """
     numbers = sorted(member.number for member in ring.members)
     old = {
         "cluster_id": ring.cluster_id,
@@ -70,7 +75,10 @@ def founding_ring(ring: Ring, secret: bytes) -> RingValue:
 
 
 def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
-    """`state` in format 2. Its vote is kept, because that ring may have been decided. Raises `PeerError`."""
+    """Convert a node's Paxos state to format 2. Raises `PeerError`.
+
+    Its vote is converted too and not dropped, because the ring that it voted for may have been decided.
+    """
     return with_rings(state, lambda value: converted_ring(value, secret))
 
 
@@ -81,7 +89,10 @@ def has_derived_key(value: RingValue, secret: bytes) -> bool:
 
 
 def with_secret(value: RingValue, secret: bytes) -> RingValue:
-    """`value` as if the upgrade had used `secret`. All other bytes stay, so the digest matches that of other nodes."""
+    """Return the ring `value` as if the upgrade had used `secret`.
+
+    All other bytes stay the same, so the ring's digest matches that on the other nodes.
+    """
     fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
     return replace(value, body=msgspec.msgpack.encode({**fields, "secrets": _secrets(value.cluster_id, secret)}))
 
@@ -114,8 +125,10 @@ def _settings(properties: dict[str, Any], copies: int) -> dict[str, Any]:
 
 
 def _secret_text(secret: bytes) -> str:
-    """The secret as text for a configuration. It is derived from the bytes, because nodes may have spelled it
-    differently."""
+    """Return the secret as text for a configuration file.
+
+    The text is derived from the secret's bytes, because the nodes' files may spell the same secret differently.
+    """
     text = secret.decode(errors="replace")
     try:
         bytes.fromhex(text)

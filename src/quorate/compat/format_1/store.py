@@ -1,8 +1,8 @@
-"""A store of data format 1, converted in place.
+"""Converts a store of data format 1 in place.
 
-The ring goes first, in one batch with the other documents. Records and hints follow in batches.
-The markers beside them are dropped, so no node continues as an old actor.
-Damaged records and hints stay as they are, and repair replaces them.
+The ring is converted first, in one batch with the other metadata documents. Records and hints follow in batches. Their
+markers (`dynamo.versions.actor`) are dropped, so every later write uses a new id in version vectors. Damaged records
+and hints stay as they are, and repair replaces them.
 """
 
 from __future__ import annotations
@@ -38,13 +38,14 @@ BATCH_OPERATIONS_MAX: Final = 4096
 BATCH_BYTES_MAX: Final = 4 * MIB
 
 _UNCHANGED_KEYS: Final = (LEDGER_KEY, b"filling", b"filled")
-"""The documents that mean the same in both formats. Hash trees are rebuilt, and epochs start afresh."""
+"""The metadata documents that both formats share. The others are deleted: Merkle trees are rebuilt, and epochs
+restart."""
 _COLLECT_QUIET_MS: Final = 180_000
 """How long format 1 waited between proving that tombstones could be collected and removing them."""
 
 
 def ledger_of(stored: bytes | None, secret: bytes) -> LedgerState | None:
-    """The stored ledger in format 2; None if the store has none yet. Raises `PeerError` if it cannot be read."""
+    """Convert the stored Paxos state to format 2. None if there is none yet. Raises `PeerError` if it is unreadable."""
     return None if stored is None else converted_ledger(_decoded_ledger(stored), secret)
 
 
@@ -57,7 +58,7 @@ def convert_store(
     """
     stored = engine.get(Space.META, LEDGER_KEY)
     if stored is None:
-        return  # A node writes its ring before anything else.
+        return  # The store is empty, because a node writes its ring before anything else.
     old = _decoded_ledger(stored)
     ledger = converted_ledger(old, secret)
     metadata = of_value(ledger.ring)
@@ -79,7 +80,7 @@ def _add_checksum(document: bytes) -> bytes:
 
 
 def _strip_checksum(stored: bytes | None) -> bytes:
-    """The document behind its checksum; empty if it is missing or damaged."""
+    """Return the stored document without its checksum, or empty bytes if it is missing or damaged."""
     return stored[8:] if stored is not None and _add_checksum(stored[8:]) == stored else b""
 
 
@@ -106,11 +107,13 @@ def _documents(
 
 
 def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] | None:
-    """The store's tombstone collection stamps (confirmed, collected), from when it last ran and last collected.
+    """Return the store's two stamps of tombstone collection (`replica.tombstones.stamps`), or None if it has no times.
+
+    They are derived from when the node last ran, and when it last collected tombstones.
 
     Format 1 collected tombstones without asking fallbacks, and let hints expire after half of `grace` instead. So a
-    store that was down for longer, while others collected, may hold deleted values. These stamps let it find that out
-    from the others. If all nodes were down together, none has missed anything.
+    store that was down for longer, while others collected, may hold deleted values. It detects that by comparing its
+    stamps with theirs. If all nodes were down together, none has missed anything.
     """
     alive_ms, collected_ms = (
         int.from_bytes(_strip_checksum(engine.get(Space.META, key)), "big") for key in (b"alive", b"collected")

@@ -25,7 +25,10 @@ Answerer = Callable[[Any], Coroutine[Any, Any, PeerMessage]]
 
 
 class GatherOperation:
-    """One question to several members. Calls `done` once, when all have answered or disconnected, or on timeout."""
+    """Collects several members' replies to one question.
+
+    It calls `done` once: when every member has answered or disconnected, or on timeout.
+    """
 
     def __init__(self, peers: Peers, timeout_ms: float, done: Callable[[Answers], None]) -> None:
         self._peers = peers
@@ -91,7 +94,7 @@ def ask(
 
 
 def with_request_id(question: PeerMessage, number: int) -> PeerMessage:
-    """Return a prepared `question` with the request id `number`."""
+    """Return a copy of `question` whose request id is `number`."""
     return replace(question, id=number)
 
 
@@ -114,7 +117,7 @@ def answers(
 async def answers_with_own(
     peers: Peers, members: Sequence[int], question: Callable[[int], PeerMessage], timeout_ms: float, answerer: Answerer
 ) -> Answers:
-    """Like `answers`, but include this node's own answer, which is computed during the wait."""
+    """Like `answers`, but also include this node's own answer, which is computed while the others are awaited."""
     waits: list[Wait[Any]] = [Wait(partial(run, answerer(question(0)))), answers(peers, members, question, timeout_ms)]
     own, others = await together(waits)
     return {peers.own_number: own, **others}

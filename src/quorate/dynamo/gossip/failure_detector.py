@@ -7,7 +7,7 @@ A peer can be:
   answer clears the suspicion. Suspicion never changes membership.
 - *slow*: it takes many times as long as the other peers. Reads ask it late, and writes still go to it. Load that slows
   all peers equally makes none of them slow.
-- *silent*: it owes answers and sends nothing at all (see `silence`).
+- *silent*: it has unanswered requests and sends nothing at all (see `silence`).
 
 Peers may be 100 ms apart, so each judgement first subtracts the peer's *distance*: its shortest recent round trip. An
 average would not do, because a peer that slows down would just appear to move away.
@@ -15,7 +15,8 @@ average would not do, because a peer that slows down would just appear to move a
 Healthy, near peers exchange no heartbeats, because requests are better evidence than an idle link. Probes go only to
 the peers that reads avoid. Timeouts during a stall of this node are not counted.
 
-Every put reports three answers, so reporting one only updates a few numbers. `tick` applies the decay to all peers.
+Every put reports three answers, so reporting must be cheap: it only updates a few numbers. `tick` decays the statistics
+of all peers.
 """
 
 from __future__ import annotations
@@ -27,16 +28,16 @@ from typing import Final, Literal, NamedTuple
 from quorate.dynamo.gossip.silence import Silence
 
 HALF_LIFE_MS: Final = 1_000.0
-"""The time after which an answer or a timeout counts half as much."""
+"""The half-life of the statistics: after this time, an answer or a timeout has half of its original weight."""
 FAILURES_MIN: Final = 3.0
-"""The decayed number of timeouts that a peer must reach before it can be suspected."""
+"""A peer is suspected only once its count of timeouts, which decays over time, has reached this value."""
 SUSPICION_RATIO: Final = 0.5
 SLOW_MS: Final = 250.0
-"""An answer that takes this much longer than the peer's distance is too late to count as a success."""
+"""An answer counts as a success only if it arrives within the peer's network round trip plus this time."""
 RELATIVELY_SLOW: Final = 8.0
-"""A peer is slow if its latency beyond its distance exceeds this multiple of the median for all peers."""
+"""A peer is slow if its latency, minus its network round trip, exceeds this multiple of the median for all peers."""
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
-"""A peer is never slow if its latency exceeds its distance by less than this."""
+"""A peer is never slow if its latency exceeds its network round trip by less than this."""
 TICK_INTERVAL_MS: Final = 100.0
 STALL_MS: Final = 150.0
 """A tick that is more than this late means that this node has stalled."""
@@ -49,13 +50,13 @@ DISTANCE_WINDOW_MS: Final = 30_000.0
 """A peer's distance is its shortest round trip in the current and the previous window of this length. If its route gets
 longer, the peer counts as slow until the old minimum expires."""
 NEAR_MS: Final = 5.0
-"""A peer within this distance is near: its distance affects the order of reads, but extends no timeout."""
+"""A peer with a shorter round trip than this is near: the round trip affects the order of reads, but no timeout."""
 FARTHER: Final = 2.0
 """A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
 """In addition to the ratio `FARTHER`, the two peers' round trips must differ by at least this much."""
 JITTER: Final = 1.25
-"""Answers from a distant peer usually take up to this many times its distance."""
+"""Answers from a distant peer usually take up to this multiple of its shortest round trip."""
 DISTANT_PROBE_INTERVAL_MS: Final = 1_000.0
 
 State = Literal["up", "suspected", "down"]
@@ -97,7 +98,7 @@ class FailureDetector:
         self._window_began_ms = 0.0
         self._silence = Silence()
         self.silent: dict[int, bool] = self._silence.peers
-        """The peers that are silent, or were a moment ago. This dictionary is updated in place."""
+        """The peers that have stopped responding, or have only just resumed. This dictionary is updated in place."""
         self.bootstrapping: dict[int, float] = {}
         """Maps each bootstrapping peer to the time until which reads avoid it."""
         self.slow: dict[int, int] = {}
@@ -113,7 +114,7 @@ class FailureDetector:
     def on_connected(self, peer: int, now_ms: float) -> None:
         """Note a connection to `peer`. If it is a new one, discard all earlier observations of the peer."""
         if self._of(peer, now_ms).connected:
-            return  # Without its earlier round trips, a slow peer would look like a distant one.
+            return  # Keep the measured round trips. Without them, a slow peer would be mistaken for a distant one.
         state = self._peers[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""
@@ -262,7 +263,7 @@ class FailureDetector:
         others = len(self._peers)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
-            far.clear()  # One near peer cannot show whether this node's own network works, so count far peers too.
+            far.clear()  # A single near peer cannot show whose network has failed, so count the far peers too.
         return self._silence.update(judged_ms, usual_ms, others - len(far), now_ms, far)
 
     def on_own_stall(self, now_ms: float) -> None:
@@ -270,11 +271,11 @@ class FailureDetector:
         self._stalled_until_ms = now_ms
 
     def steady_ms(self, now_ms: float) -> float:
-        """How long this node has run without a stall. An overdue tick shows a stall that is not reported yet."""
+        """How long this node has run without a stall. If a tick is overdue, the node has just stalled, so return 0."""
         return 0.0 if now_ms - self._ticked_at_ms > TICK_INTERVAL_MS + STALL_MS else now_ms - self._stalled_until_ms
 
     def due_probes(self, now_ms: float) -> list[int]:
-        """Return the suspected, slow, silent and distant peers that are due a probe. Probes of a suspect back off."""
+        """Return the suspected, slow, silent and distant peers to ping now. Pings to a suspected peer back off."""
         due = []
         unwell = {*self.suspects, *self.slow, *self.silent}
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):

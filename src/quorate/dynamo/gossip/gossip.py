@@ -21,7 +21,8 @@ Invariants:
 - A message carries the rank of the ring that its sender holds, so the receiver can fetch a newer ring from the sender.
 - A message carries at most `STATES_BYTES_MAX` of states. The rest follows in later rounds.
 
-A state may be out of date. Decisions that must be right may rely only on facts that can never become false again.
+A state may be out of date. So a decision that affects correctness may rely only on facts that stay true once they are
+true.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ DIGEST_ENTRY: Final = struct.Struct(">IQII")
 """One state in a digest: member number, generation, sequence, and the low 32 bits of the state's hash."""
 GENERATION_MAX: Final = 2**48 - 1
 _CLOCK_MAX: Final = 2**47
-"""A wall clock beyond this (the year 6429) is broken, and is not used as a generation."""
+"""A wall clock time beyond this (the year 6429) shows a broken clock, and is not used as a generation."""
 SEQUENCE_MAX: Final = 2**32 - 1
 SOFTWARE_CHARACTERS_MAX: Final = 32
 _SUMS: Final = struct.Struct(f">{GROUPS}Q")
@@ -67,8 +68,8 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     confirmed: RingRank
     """The rank of the newest ring that the node has stored durably. The node never returns to an older ring."""
     bootstrapped: RingRank
-    """The rank of the ring that began the latest membership change for which this node has finished copying data, or
-    (0, 0)."""
+    """The latest membership change for which this node has finished copying data, or (0, 0) if there is none. A change
+    is identified by the rank of its first ring."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
@@ -84,7 +85,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
 
 
 class MemberState(msgspec.Struct, array_like=True, frozen=True):
-    """A member's facts, with the version that orders them against its earlier states."""
+    """What a member publishes about itself (`facts`), with a version that shows which of two states is newer."""
 
     number: Number
     id: Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
@@ -265,7 +266,7 @@ class StateTable:
 
 
 class Gossip:
-    """One node's side of the protocol: its own state, its table, and its answers to messages."""
+    """One node's side of the gossip protocol: it holds the members' states, and answers gossip messages."""
 
     def __init__(self, number: int, id: str, generation: int, facts: MemberFacts) -> None:
         """Create the gossip state of member `number`. Raises `CallerError` if `facts` are too long.
@@ -279,7 +280,7 @@ class Gossip:
         self._is_member = False
         self.table = StateTable()
         self._sent_last = 0
-        """The member whose state was sent last. The next message continues after it."""
+        """The member whose state was sent last. The next message starts with the following member."""
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
         """Switch to the ring at version `rank`, with these members (UUIDs by number). An older ring is ignored."""

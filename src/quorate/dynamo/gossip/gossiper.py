@@ -49,8 +49,10 @@ class GossipRounds:
         lacks_writes: Callable[[], bool],
         on_time: Callable[[int, int], None],
     ) -> None:
-        """`lacks_writes()` is true while this node may lack writes. `on_time(member, wall_ms)` gets peers' clock
-        times."""
+        """`lacks_writes()` is true while this node may have missed writes.
+
+        `on_time(member, wall_ms)` is called with the wall clock time that a peer has sent.
+        """
         self._ports = ports
         self._view = rings.view
         self._rings = rings

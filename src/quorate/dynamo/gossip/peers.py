@@ -1,4 +1,4 @@
-"""The other members, as this node can use them: which are connected, which answer, and in what order to ask them."""
+"""Tracks which other members are connected and responsive, and decides in what order to ask them."""
 
 from __future__ import annotations
 
@@ -124,10 +124,10 @@ class Peers:
         return Failure(kind, message, self.names(sorted(missing)))
 
     def too_few_replicas(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
-        """Return the failure of a request that tolerates only `spare` unreachable replicas, and lacks the `missing`
-        ones.
+        """Return the failure for a request that the replicas in `missing` have not answered.
 
-        Those in `lagging` are up, but still catching up. If they would be enough, the failure asks for a retry.
+        The request can do without `spare` replicas. The replicas in `lagging` are up, but still catching up. If the
+        request would succeed once they have caught up, the failure asks the caller to retry.
         """
         away, behind = [one for one in missing if one not in lagging], [one for one in missing if one in lagging]
         if behind:
@@ -136,7 +136,10 @@ class Peers:
         return Failure("unavailable", message, self.names(sorted(away)), pause_ms)
 
     def no_majority(self, message: str, replicas: Sequence[int]) -> Failure:
-        """Return a failure that names the unreachable `replicas`. If they are a minority, others are catching up."""
+        """Return the failure for a request that got no majority of `replicas`. It names the unreachable ones.
+
+        If only a minority is unreachable, the others must be catching up, so the failure asks the caller to retry.
+        """
         away = [one for one in replicas if not self.usable(one)]
         pause_ms = CATCH_UP_PAUSE_MS if 2 * len(away) < len(replicas) else 0
         return Failure("unavailable", message, self.names(sorted(away)), pause_ms)

@@ -1,8 +1,9 @@
 """Detects within tens of milliseconds that a peer has stopped responding.
 
 The failure detector suspects a peer only after requests time out, which takes about a second. Until then, some reads
-would wait for the stopped peer. A peer is *silent* sooner: when it owes an answer and sends no bytes at all. Reads then
-go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in a short pause.
+would wait for the stopped peer. A peer is *silent* sooner: when a request to it is unanswered and it sends no bytes at
+all. Reads then go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in
+a short pause.
 
 - The silence must last `SILENT_MS`, and `SILENCE_FACTOR` times the peer's usual latency. The network round trip to a
   distant peer is subtracted first.
@@ -37,7 +38,7 @@ class Silence:
     ) -> list[int]:
         """Update `peers`, and return those that have fallen silent since the last call.
 
-        `quiet_ms` says how long each peer has owed an answer without sending anything, and `usual_ms` how long its
+        `quiet_ms` says how long each peer has sent nothing while a request was outstanding, and `usual_ms` how long its
         answers usually take. `others` is the number of other members, excluding those that are `far`.
         """
         until_ms = self._until_ms

@@ -1,7 +1,7 @@
 """Gets and puts with sloppy quorums (SOSP 2007, §4.5 and §4.6). Read `coordinator` first.
 
-A put is acknowledged only when W nodes have stored it, and a get answers only from R. Only replicas can report "not
-found". Every request ends exactly once, as done, not done or unknown.
+A put is acknowledged only when W nodes have stored it, and a get replies only when R nodes have answered. Only
+replicas, not fallbacks, can establish "not found". Every request ends exactly once, as done, not done or unknown.
 
-Under load, many requests share one message (`batch`). That changes only their cost.
+Under load, many requests share one message (`batch`). Batching saves work, and changes no result.
 """

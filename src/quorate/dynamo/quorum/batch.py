@@ -1,7 +1,7 @@
 """A *batch*: the gets, or the puts, that one iteration of the event loop sends to one peer.
 
-A put is in one batch for each of its other replicas. So the number of messages grows with the peers, and not with the
-preference lists, of which there are many more.
+A put joins one batch for each of its other replicas. Batching by peer needs far fewer messages than batching by
+preference list, because there are many more lists than peers.
 
 Batches handle only the usual case, in which the replicas confirm a request in time. In any other case the request is
 *separated*: it continues as its own `GetOperation` or `PutOperation`, from the state that it has reached, and its
@@ -32,18 +32,18 @@ _OK: Final = int(Status.OK)
 
 
 class Batched:
-    """One request, in one or several batches."""
+    """A get or put that is sent to its replicas as part of one or more batches."""
 
     def __init__(self, job: Job, quorum: int) -> None:
         self.job = job
         self.lacking = quorum - 1
         """How many more peers must confirm the request before its client gets the reply."""
         self.is_waiting = True
-        """True until the client has its reply, or the request is separated."""
+        """True until the client has its reply, or the request leaves the batch to run as its own operation."""
         self.weight = 0
         """This request's weight in the latency statistics, which measure only a sample (`RequestOutcomes.weight`)."""
         self.number = 0
-        """The id of the request's own operation, or 0 if it has not been separated."""
+        """The id of the operation that continues this request outside its batches, or 0 if there is none."""
 
     def on_confirmed(self, parts: Parts, member: int) -> None:
         self.lacking -= 1
@@ -53,7 +53,7 @@ class Batched:
         return ()
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
-        """Create the operation of this request, without a timer, and return its id."""
+        """Create an operation, still without a timer, to continue this request outside its batches. Returns its id."""
         raise NotImplementedError
 
     def as_reply(self, status: int) -> ReadReply | WriteReply:
@@ -80,17 +80,17 @@ class Batch(IdBlock):
         """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[Batched] = []
         self.admitted = 0
-        """The number of requests whose first batch this is."""
+        """How many requests joined this batch before any other. A put is in several batches, but must count once."""
         self.outcomes = RequestOutcomes(parts, read, 0)
         self.id = 0
         self._timer: list[int] = []
-        """The ids that are due when this batch is. A separated request keeps that time."""
+        """This batch's slot in the timer wheel. A request that leaves the batch adds its id, to keep the deadline."""
 
     def has_room(self) -> bool:
         return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.parts.view.version
 
     def add(self, request: Batched, is_first: bool) -> None:
-        """`is_first` is False if `request` is already in another batch."""
+        """Add `request` to this batch. `is_first` is False if it is already in another batch."""
         if is_first:
             load = self.parts.load
             load.in_flight += 1
@@ -100,7 +100,7 @@ class Batch(IdBlock):
         self.requests.append(request)
 
     def open(self, patience_ms: float) -> None:
-        """Enter the request table. Requests that `member` has not confirmed after `patience_ms` are separated."""
+        """Register the batch for replies. Requests still unconfirmed after `patience_ms` continue on their own."""
         table = self.parts.peers.requests
         self.id, self._timer = table.add_block(self), table.slot(patience_ms)
         self._timer.append(self.id)
@@ -132,7 +132,10 @@ class Batch(IdBlock):
             self._on_batch_reply(message.status, message.apart)
 
     def _on_batch_reply(self, status: int, apart: list[int]) -> None:
-        """The peer answers the requests at the positions `apart` individually. `status` applies to the others."""
+        """Handle the peer's reply to the batch.
+
+        `status` applies to all requests except those at the positions in `apart`, which get their own replies.
+        """
         if apart and max(apart) >= len(self.requests):
             raise PeerError("a peer sent more replies than the batch had requests")
         for place in apart:
@@ -204,11 +207,14 @@ class Batch(IdBlock):
         return request.number
 
     def separate_all(self) -> list[int]:
-        """Separate the requests that are not separate yet, and return their new ids."""
+        """Create an operation for each request that has none yet, and return the ids of the new operations."""
         return [self._own_operation_id(request) for request in self.requests if not request.number]
 
     def on_time(self) -> None:
-        """Separate all requests if the peer is slow. The batch stays open until they end, to pass late replies on."""
+        """Handle the batch's timer: if the peer has not answered, each request continues as its own operation.
+
+        The batch stays open until those operations end, so that it can pass late replies on to them.
+        """
         if self.is_awaited:
             self.separate_all()
         table = self.parts.peers.requests

@@ -32,7 +32,7 @@ _SeparateReplies = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
-    """Asks a replica whether its records have these digests. Pair i acts as a `Read` with the id `id + 1 + i`."""
+    """Asks a replica whether its records have these digests. Item i stands for a `Read` with the id `id + 1 + i`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
@@ -57,7 +57,7 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
 
 
 class ReadBatchReply(PeerReply, frozen=True, tag=192):
-    """With `Status.OK`, the replica confirms the digests of all reads except those in `apart`."""
+    """Answers a `ReadBatch`. `Status.OK` confirms all digests, except those at the positions in `apart`."""
 
     apart: _SeparateReplies
 
@@ -65,7 +65,8 @@ class ReadBatchReply(PeerReply, frozen=True, tag=192):
 
 
 class WriteBatchReply(PeerReply, frozen=True, tag=193):
-    """With `Status.OK`, the replica has stored all records except those in `apart`."""
+    """Answers a `WriteBatch`. `Status.OK` means that all records are stored, except those at the positions in
+    `apart`."""
 
     apart: _SeparateReplies
 

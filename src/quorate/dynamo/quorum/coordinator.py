@@ -6,8 +6,9 @@ that node. A *strict* request fails instead: only replicas count towards its quo
 
 Bad arguments, overload and too few reachable nodes are detected before any write, so those failures mean "not done".
 
-A record's *marker* names the actor as which this node may write it (`dynamo.versions.actor`). *Sides* are a partition's
-old and new replicas during a ring change. A partition is *held back* while a restored copy may contain deleted values.
+Terms: a record's *marker* shows which of its ids in version vectors this node may use for the next write
+(`dynamo.versions.actor`). *Sides* are a partition's old and new replicas during a ring change. A partition is *held
+back* while this node's copy, restored from an old state, may contain deleted values.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ LEFT: Final = "this node has left the cluster, and cannot reach any replica; use
 
 
 class Coordinator:
-    """Serves the paper's get and put. A full node's three paths add features by overriding its protected methods."""
+    """Serves the paper's get and put. The subclasses in `quorate.node` add features by overriding its methods."""
 
     def __init__(self, operations: Operations) -> None:
         parts = operations.parts
@@ -252,12 +253,13 @@ class Coordinator:
     # --- Limits ---
 
     def time_limit_ms(self, asked_ms: int, size_bytes: int = 0) -> int:
-        """The client's time limit, or else this node's, which is longer for a large value."""
+        """Return the time limit that the client asked for, or else this node's default, which grows with
+        `size_bytes`."""
         default_ms = self.ports.options.request_timeout_ms + size_bytes // BYTES_PER_MS_MIN
         return min(asked_ms or default_ms, REQUEST_TIMEOUT_MAX_MS)
 
     def refusal(self, name: str, quorum: int, n: int) -> Failure | None:
-        """A failure if the quorum `name` ("r" or "w") is invalid, or this node cannot take another request."""
+        """Return a failure if the request's r or w (`name`) is invalid, or this node cannot take another request."""
         if not 1 <= quorum <= n:
             return Failure("caller", f"{name}={quorum} is not possible in this bucket: it must be from 1 to n={n}")
         if not self.view.serves:

@@ -4,7 +4,7 @@ Each target gets a third of the time limit to answer. A get moves on to the next
 put moves on only if it certainly did not arrive, because two coordinators would store it twice. A put that may have
 arrived never ends as "not done". If no replica takes the request, this node serves it as a fallback.
 
-A `RepeatPolicy` relaxes these rules for writes whose repeats the replicas recognise.
+A `RepeatPolicy` relaxes these rules for writes that are safe to repeat, because the replicas detect duplicates.
 """
 
 from __future__ import annotations
@@ -24,11 +24,12 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.quorum.repeat_policy import GIVE_UP, RESTART, USUAL, RepeatPolicy
 
 FORWARDS_SEEN_MAX: Final = 65_536
-"""How many forwarded writes are remembered to detect duplicates. Fewer arrive within one request's time limit."""
+"""How many forwarded writes are remembered to detect duplicates. This is more than can arrive within one request's time
+limit."""
 
 
 def reachable(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
-    """The `replicas` that are not suspected. If there are none, `or_suspects` returns all of them instead."""
+    """Return the `replicas` that are not suspected to have failed. If all are, and `or_suspects` is set, return all."""
     usable = [member for member in replicas if peers.usable(member)]
     return replicas if or_suspects and not usable else usable
 
@@ -119,7 +120,7 @@ class ForwardOperation:
             self.parts.rings.when_newer(self.version, self._restart)
         elif kind == "stale":
             self._stop_forwarding()
-        # Retries after an overload are rationed. Otherwise the load that one replica sheds would overload the others.
+        # Retries after an overload have a budget. Otherwise the load that one replica sheds would overload the others.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
             self._next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
@@ -276,8 +277,8 @@ class ForwardTarget:
                 parts.ports.transport.send(member, ForwardReply(message.id, Failure("stale", "the ring has changed")))
                 return
         if type(message) is not ForwardGet and not self._is_new(member, message.id):
-            # Drop a duplicate write. If the original was refused, running the duplicate would apply a write that the
-            # client knows as failed.
+            # Drop a duplicate write. If the original was refused, running the duplicate would apply a write that was
+            # reported to the client as failed.
             parts.ports.count("forwards_repeated")
             return
         try:

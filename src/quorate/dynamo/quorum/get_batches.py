@@ -62,7 +62,7 @@ class GetBatch(Batch):
         self.is_preferred = not (
             member in detector.farther or member in detector.silent or member in detector.bootstrapping
         )
-        """True if no replica would be a better choice than `member`, so that any get of its keys may join."""
+        """True if `member` is near and healthy. Any get for which it is a replica may then join this batch."""
 
     def start(self) -> None:
         parts = self.parts
@@ -82,8 +82,8 @@ class GetBatches:
         """Each peer's latest batch in `_batches`."""
         self._rotation = 0
         self._count = self._count_before = 0
-        """The number of gets in this iteration, and in the last one that had any. Gets are batched unless both are
-        low."""
+        """The number of gets in this iteration of the event loop, and in the last one that had any. Batching is used
+        only if one of the two reaches `batch_requests_min`."""
         self._requests_min = parts.ports.options.batch_requests_min
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 

@@ -75,7 +75,7 @@ class GetOperation:
         self.id = 0
         self.answered = False
         self.may_wait = False
-        """True if the get may begin again when replicas are catching up. Only the client's node does that."""
+        """True if the get is retried when it fails because replicas are catching up. False for a forwarded get."""
         self.is_far = False
         """True if the replicas are in another region. They then send whole records, and are not repaired."""
         self.fetching: list[int] = []
@@ -174,7 +174,7 @@ class GetOperation:
         if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
             self._apply_verdict(self._read_here())
             return
-        remaining_ms = max(1, self.timeout_ms)  # Only a get's first requests ask for digests, so no time has passed.
+        remaining_ms = max(1, self.timeout_ms)  # Digests are requested only at the start, so all time is left.
         if full:
             self.outcomes.asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
@@ -302,8 +302,10 @@ class GetOperation:
     # --- Merging and replying ---
 
     def _finish(self) -> int:
-        """Merge the R answers and reply. Returns DONE, or what to do next if a record is unreadable or "not found" is
-        unproven."""
+        """Merge the R answers, reply to the client, and return DONE.
+
+        If a record is unreadable, or too few replicas have confirmed "not found", return the next step instead.
+        """
         try:
             record = self._merge()
         except _Unreadable as found:
@@ -446,7 +448,7 @@ class GetOperation:
             self.parts.peers.requests.close(self.id)
 
     def _repair(self, behind: list[int]) -> None:
-        """Send the merged record to the outdated replicas among `behind`. This creates no version."""
+        """Read repair: send the merged record to the outdated replicas in `behind`. This creates no new version."""
         parts = self.parts
         # Skip the repair if the ring has changed: the key's replicas or its bucket's conflict setting may differ now.
         if self.version != parts.view.version or self.is_far or self._is_held_back():

@@ -1,8 +1,8 @@
 """Decides from the replicas' answers what a get does next (SOSP 2007, §4.5).
 
 The coordinator contributes its whole record, and the others a digest, so a get usually moves no value between nodes.
-When R have answered, the record behind each unknown digest must be fetched. A replica that reports "absent" counts
-towards R, and one that fails does not.
+When R have answered, the coordinator fetches the record for each digest that it has not seen. A replica that reports
+"absent" counts towards R, and one that fails does not.
 
 Fallbacks and bootstrapping replicas are *incomplete*: they may lack writes. Their answers count towards R if some
 answer has a value, but never towards "not found". Even a fallback's tombstone proves nothing, because the replicas may
@@ -18,7 +18,7 @@ from quorate.net.messages import ABSENT_DIGEST
 WAIT: Final = 0
 DONE: Final = 1
 FETCH: Final = 2
-"""R members have answered, but the records behind some digests must be fetched from `members_to_fetch()`."""
+"""R members have answered, but some sent the digest of an unknown record. Fetch it from `members_to_fetch()`."""
 FAIL: Final = 3
 ASK_ANOTHER: Final = 4
 """A replica failed, and one that was not asked yet can take its place."""
@@ -110,8 +110,7 @@ class GetTally:
         return sum(member not in self.incomplete for member in self.answers) >= self.needed_for_absence
 
     def await_more_answers(self) -> int:
-        """Continue a finished get that found no value, but has too few answers to prove "not found". Returns the next
-        step."""
+        """Reopen a get that found no value but has too few answers to prove "not found", and return its next step."""
         if self.unasked:
             self.decided = False
             return ASK_ANOTHER

@@ -17,7 +17,8 @@ from quorate.dynamo.versions.record import Record
 
 
 class Operations:
-    """Creates the paper's operations. A full node substitutes its own, which also understand collections and TTLs."""
+    """Creates `GetOperation`s and `PutOperation`s. The server uses a subclass that also handles collections and
+    TTLs."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Sends each peer one message with all its puts of a *commit* (write to the local disk).
+"""Batches puts: all puts that share a *commit* (one write to the local disk) go to each peer in one message.
 
 Like a single put, a batch is sent once its commit is written. A second put of a key in the same commit is not batched,
 so that the replicas get the two in order.
@@ -67,14 +67,14 @@ class PutBatch(Batch):
     def __init__(self, operations: Operations, member: int, patience_ms: float) -> None:
         super().__init__(operations, False, member)
         self.writes: list[object] = []
-        """The items of `WriteBatch.writes`. Compiled code would copy a tuple whose type it knows."""
+        """The items of `WriteBatch.writes`. They are typed `object`, because mypyc would copy a typed tuple."""
         self.is_written = False
         self.patience_ms = patience_ms
         """How long the batch waits for its reply. It never exceeds a put's timeout."""
 
 
 def _start(batch: PutBatch, written: bool) -> None:
-    """Send `batch`, now that its local commit has ended. If that failed, each put continues on its own."""
+    """Send `batch` after its local commit. If the commit has failed, each put continues as its own operation."""
     batch.is_written = written
     batch.open(batch.patience_ms)
     if written:
@@ -97,8 +97,8 @@ class PutBatches:
         self._commit = -1
         """The number of the commit that the batches in `_by_member` wait for."""
         self._count = self._count_before = 0
-        """The number of puts in this commit, and in the last earlier commit with puts. If both are low, no put is
-        batched."""
+        """The number of puts in this commit, and in the last one that had any. Batching is used only if one of the two
+        reaches `batch_requests_min`."""
         self._requests_min = parts.ports.options.batch_requests_min
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
@@ -138,8 +138,10 @@ class PutBatches:
             is_first = False
 
     def _follow_commits(self) -> None:
-        """Start new batches for each commit. A put in an earlier commit's batch would be sent before it is stored
-        here."""
+        """Start new batches if a new commit has begun.
+
+        A batch is sent when its commit is written, so a put in an older batch would be sent before it is stored here.
+        """
         if self._commit != self._commits.number:
             self._commit = self._commits.number
             self._count_before, self._count = self._count, 0

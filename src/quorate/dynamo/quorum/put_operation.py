@@ -97,10 +97,9 @@ class PutOperation:
         return JointPutTally(needed, self.placement.sides, asked, gone, self.parts.peers.hosts)
 
     def take_over(self, version: int, acknowledged: list[int]) -> None:
-        """Continue this put outside the batch that it began in. If it already has its quorum, the batch has replied for
-        it."""
+        """Continue a put that began in a batch. If `acknowledged` is a quorum, the client already has its reply."""
         table = self.parts.peers.requests
-        table.close(self.id)  # Cancel the timer of that id. The batch sets another.
+        table.close(self.id)  # Cancel the old id's timer. The batch sets a timer for the new id.
         self.id, self.version = table.add(self), version
         if acknowledged:
             self.sent = self.committed = True
@@ -200,7 +199,7 @@ class PutOperation:
         if status == _OK:
             self._apply_verdict(self._count_copy(member, self._replica_of(member)))
         elif status == _OVERLOADED:
-            # Retries after an overload are rationed. Otherwise the load that one node sheds would overload the next.
+            # Retries after an overload have a budget. Otherwise the load that one node sheds would overload the next.
             self._on_lost(member, self.parts.load.retries.take())
         elif status == _STALE_RING and not self.tally.decided:
             self.parts.rings.when_newer(self.version, self._restart)
@@ -208,7 +207,7 @@ class PutOperation:
             self._on_lost(member)
 
     def _replica_of(self, member: int) -> int:
-        """The replica that the fallback `member` replaces, or `member` itself."""
+        """If `member` is a fallback, return the replica that it replaces. Otherwise return `member`."""
         return self.hinted.get(member, member) if self.hinted else member
 
     def _count_copy(self, member: int, replica: int) -> int:
@@ -313,7 +312,7 @@ class PutOperation:
         if verdict == WAIT and not self.tally.awaited and not self.tally.decided:
             verdict = (
                 self.tally.on_deadline()
-            )  # Fail now: all nodes have answered, but a ring change left fewer than w.
+            )  # Fail now: all nodes have answered, but after a ring change they are fewer than w.
         if verdict == SUCCEED or self.waits:
             self._on_quorum(timed_out is not None)
         elif verdict == FAIL:

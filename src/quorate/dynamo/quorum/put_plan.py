@@ -29,7 +29,7 @@ class PutPlan:
         strict: bool,
     ) -> None:
         self.own_replica = own_replica
-        """The replica that the coordinator's copy counts for: itself, or one that it stands in for. 0 if none."""
+        """Which replica the coordinator's copy counts as: itself, or the one that it replaces as a fallback. Else 0."""
         self.direct = direct
         self.hinted = hinted
         """Maps each fallback to the replica that it replaces."""
@@ -76,7 +76,7 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
         return PutPlan(placement, peers.hosts, own_replica, connected, {}, unreachable, unusable, True)
     to_replace = unusable.copy()
     if as_fallback:
-        # Stand in for the replica on this host, if there is one, so that the host counts once.
+        # If a replica runs on this node's host, be the fallback for that one, so that the host counts only once.
         host = peers.hosts.get(peers.own_number)
         beside = (
             [one for one in others if peers.hosts.get(one) == host]
@@ -98,10 +98,10 @@ def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as
 
 
 def next_fallback(peers: Peers, placement: Placement, replica: int, chosen: list[int], asked: list[int]) -> int:
-    """Return the next usable fallback for `replica`, or 0. It skips the put's `chosen` fallbacks, and those already
-    `asked`.
+    """Return the next usable fallback for `replica` that is in neither `chosen` nor `asked`, or 0 if there is none.
 
-    If the replicas are on different hosts, it shares no host with another copy, so that W copies are on W hosts.
+    If the replicas are on different hosts, the fallback must not share a host with another copy. W copies are then on W
+    hosts.
     """
     holders = [peers.own_number, *chosen, *[member for member in placement.write_replicas if member != replica]]
     hosts = [peers.hosts.get(member) for member in holders] if spans_hosts(placement.read_replicas, peers.hosts) else []

@@ -34,7 +34,7 @@ class PutTally:
         self.failed: list[int] = []
         self.decided = False
         self.joint: JointPutTally | None = None
-        """Set while the put's partition moves."""
+        """Counts the old and the new replicas separately while a ring change moves the partition. Otherwise None."""
 
     def on_acknowledged(self, member: int) -> int:
         """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
@@ -70,7 +70,10 @@ class PutTally:
             self.joint.replica_of[member] = replica
 
     def allow_borrowed_copy(self, replica: int) -> int:
-        """Note that `replica` is unreachable and has no fallback, so that its sides may each borrow one copy."""
+        """Note that `replica` is unreachable and has no fallback.
+
+        During a ring change, its side (the old or the new replicas) may then count one copy on the other side instead.
+        """
         if self.joint is None or replica in self.joint.gone:
             return WAIT
         self.joint.gone.append(replica)
@@ -83,7 +86,7 @@ class PutTally:
         return SUCCEED
 
     def on_deadline(self) -> int:
-        """Returns FAIL, unless the put was decided before."""
+        """Handle the put's timeout. Returns FAIL, unless the put has already succeeded or failed."""
         if self.decided:
             return WAIT
         self.decided = True
@@ -95,7 +98,7 @@ class PutTally:
 
 
 class JointPutTally:
-    """Counts copies on both sides."""
+    """Counts a put's copies during a ring change, separately for each *side*: the old replicas and the new ones."""
 
     def __init__(
         self,
@@ -126,9 +129,10 @@ class JointPutTally:
 
 
 def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int], hosts: Mapping[int, str]) -> int:
-    """How many of the copies for the replicas `covered` count for `side`, which borrows one for each that is `gone`.
+    """Count the copies of a put on one `side` of a ring change. `covered` lists the replicas that have a copy.
 
-    A side whose replicas are on different hosts borrows only from hosts that it has not counted yet.
+    For each of its replicas that is `gone`, the side may count one copy from the other side. If its replicas are on
+    different hosts, that copy must be on a host that the side has not counted yet.
     """
     own = [replica for replica in covered if replica in side]
     elsewhere = [replica for replica in covered if replica and replica not in side]

@@ -30,7 +30,7 @@ class RepeatPolicy:
         self.result_kind: object = PutResult if is_put else GetResult
         self.is_repeatable = not is_put
         self.measures_load = False
-        """True if slow replies lower this node's concurrency limit, because no other replica can relieve the target."""
+        """True if slow replies lower this node's concurrency limit. Set if only the target can serve the request."""
         self.may_take_over = False
         """True if this node may coordinate the request itself, even though a target may already be coordinating it."""
         self.target_may_wait = False
@@ -42,11 +42,11 @@ class RepeatPolicy:
         return ForwardGet(number, remaining_ms, ring_version, request)
 
     def as_repeat(self, request: Any) -> Any:
-        """The request for the next attempt, after one that may have been served."""
+        """Return the request to send again, when an earlier attempt may already have been served."""
         return request
 
     def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
-        """The request to route again from the beginning."""
+        """Return the request for a restart from the beginning, with `left_ms` as its time limit."""
         return replace(request, timeout_ms=left_ms)
 
     def step_after(self, failure: Failure) -> int:
@@ -54,15 +54,18 @@ class RepeatPolicy:
         return USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
-        """True if a late target may be skipped. That uses the retry budget, which limits the extra load."""
+        """True if the request may move on from a slow target to the next. This takes a token from the retry budget."""
         return load.retries.take()
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
-        """True if this node should take over from a late target. The time limit's last third is reserved for that."""
+        """True if this node should stop waiting for a slow target and serve the request itself.
+
+        The last third of the time limit is reserved for that.
+        """
         return is_last_third and self.may_take_over
 
     def abandon(self, target: int, request: Any) -> bool:
-        """Abandon a target that has stopped, if the outcome can be learned without it. Returns False otherwise."""
+        """Stop waiting for an unresponsive target, if other nodes can supply the outcome. Returns False if not."""
         return False
 
     def on_unanswered(self) -> None:

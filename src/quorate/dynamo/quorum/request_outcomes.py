@@ -29,7 +29,7 @@ class RequestOutcomes:
         self._reported: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
-        """Return a separate tracker for one request of this batch. Its `weight` is subtracted from the batch's."""
+        """Return a tracker for one request that leaves this batch, and move its sample `weight` to that tracker."""
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._read, weight)
         own.started_ms = own._asked_ms = self.started_ms
@@ -74,6 +74,6 @@ class RequestOutcomes:
 
 
 def outcome_of(result: GetResult) -> str:
-    """The label under which the metrics count a result."""
+    """Return the outcome under which the metrics count a get's result, such as "not_found"."""
     count = len(result.siblings)
     return "ok" if count == 1 or result.collection is not None else "siblings" if count else "not_found"

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 TICK_MS: Final = 100.0
 FIRST_DELAY_MS: Final = 1_000.0
-"""The wait before comparing with a peer that has just connected. Hints may bring it up to date in that time."""
+"""The wait before comparing data with a peer that has just connected. Hints may bring it up to date first."""
 UNREADY_DELAY_MS: Final = 2_000.0
 SOON_MS: Final = 100.0
 MANY_RECORDS_MOVED: Final = 32
@@ -44,7 +44,7 @@ class AntiEntropy:
         self._due_ms = self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS)
         self._count = 0
         self._last_with: dict[int, int] = {}
-        """Peer → the serial number of its last exchange. A peer is absent if it has had none since it connected."""
+        """Maps each peer to the serial number of its last exchange, if it has had one since it connected."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
         self._bootstrap.wake = self._exchange_on_next_tick
         self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._progress)
@@ -101,7 +101,7 @@ class AntiEntropy:
         return figures
 
     def note(self, peer: int, found: list[PartitionFigures]) -> None:
-        """Record that the running exchange has found or made whole partitions equal on both nodes."""
+        """Record that the running exchange has finished the partitions `found`, on which both nodes now agree."""
         assert self._exchange is not None
         if self._exchange.ring_version == self._view.version:
             self._on_caught_up(peer, found)
@@ -134,7 +134,7 @@ class AntiEntropy:
         self._task.hurry()
 
     def _with_jitter(self, delay_ms: float) -> float:
-        """Vary a delay by up to half, so that nodes that started together do not stay in step."""
+        """Randomise a delay by ±50%, so that nodes that started together do not all repair at the same time."""
         return delay_ms * (0.5 + self._ports.rng.random())
 
     def _progress(self) -> str:
@@ -143,7 +143,7 @@ class AntiEntropy:
         return f"comparing with {self._peers.names([self._exchange.peer])[0]}"
 
     async def _exchange_if_due(self) -> float:
-        """Run the next periodic exchange. With an interval of 0, they run only during a bootstrap."""
+        """Run an exchange if one is due. If the configured interval is 0, exchanges run only during a bootstrap."""
         now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
         is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._is_bootstrap_waiting()
         is_idle = self._exchange is None and not self._is_paused and not self._parts.read_only_mode.reason
@@ -193,7 +193,7 @@ class Damage:
         self._view = parts.view
         self._storage = parts.storage
         self._at_begin: dict[int, list[bytes]] = {}
-        """Partition → the damaged keys that were known when the running exchange began."""
+        """Maps each partition to its damaged keys, as known when the running exchange began."""
         self._compared_peers: dict[bytes, set[int]] = {}
         """Maps each damaged key to the peers that were compared after the damage was found, and had no copy to send."""
 

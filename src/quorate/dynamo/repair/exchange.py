@@ -96,7 +96,7 @@ class PartitionFigures:
     received: int = 0
     sent: int = 0
     left_out: int = 0
-    """The number of records that could not be sent to the peer or stored here."""
+    """The number of records that this exchange could not send to the peer, or could not store locally."""
     immovable: int = 0
     """How many of the `left_out` records are unreadable or too large, so that no exchange can ever repair them."""
 
@@ -170,7 +170,6 @@ class Exchange:
         self._in_progress: set[int] = set()
         """The partitions whose differences are being repaired."""
         self.figures = ExchangeFigures()
-        """Set this to end the exchange before its next step."""
 
     async def run(self) -> ExchangeFigures:
         figures = self.figures
@@ -281,8 +280,8 @@ class Exchange:
         keys_max = EXCHANGE_KEYS_MAX
         while leaves and keys != []:
             after, used = await self._reconcile(found, [] if every_leaf else leaves, keys, after, limit, keys_max)
-            # The peer's reply had room for only `used` of the listed keys. List at most twice as many next time, to
-            # avoid scanning keys in vain.
+            # The peer's reply covered only `used` of the listed keys. List at most twice that many next time, because
+            # keys beyond the reply's end are read in vain.
             if found.is_transfer or keys:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))
             if after == limit:
@@ -326,7 +325,11 @@ class Exchange:
     async def _find_recent_differences(
         self, found: PartitionFigures, leaves: list[int], depth: int, keys: list[bytes]
     ) -> list[int]:
-        """Add the differing keys of each leaf to `keys`, if all of them are recent. Returns the other leaves."""
+        """Look for the differences in `leaves` among the recently changed keys.
+
+        If those keys explain a leaf's whole difference, the differing ones are added to `keys`. Returns the leaves that
+        remain unexplained.
+        """
         changes = RecentChanges(self._parts, found.n, found.partition, leaves)
         latest = await changes.latest_keys(depth)
         reply = await self._ask(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
@@ -349,7 +352,10 @@ class Exchange:
         limit: bytes,
         keys_max: int,
     ) -> tuple[bytes, int]:
-        """Repair the next range of keys after `after`. Returns the range's end, and how many local keys were in it."""
+        """Repair the next range of keys, which starts after the key `after`.
+
+        Returns the end of the range, and the number of local keys in it.
+        """
         entries: list[Entry] = []
 
         def see(key: bytes, digest: int, body: bytes) -> bool:

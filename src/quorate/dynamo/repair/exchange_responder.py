@@ -184,7 +184,8 @@ class ExchangeResponder:
                 records.append((key, body))
                 size_bytes += len(key) + len(body)
                 if len(records) >= EXCHANGE_RECORDS_MAX and self._storage.values.may_have_pages(body):
-                    # Keep a reply with large collections short: the peer has limited time to fetch their contents.
+                    # End the reply early. The peer must fetch each large collection's contents separately, and has
+                    # limited time for that.
                     return False
             return size_bytes < bytes_max and len(records) < count_max
 
@@ -210,7 +211,7 @@ class ExchangeResponder:
         return True
 
     def _refusal(self, message: _Question) -> Status:
-        """The reason why this node takes no part in the exchange, or OK."""
+        """Return the status with which this node refuses the exchange, or OK if it takes part."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING
         return Status.FENCED if self._parts.read_only_mode.broken or self._storage.withholds_records() else Status.OK

@@ -27,7 +27,7 @@ from quorate.storage.envelope import unpack
 from quorate.storage.scans import Cursor
 
 _SCAN_MS_MAX: Final = 2_000
-"""A scan of a slow disk ends after this time, well before the request for it times out."""
+"""A scan stops after this time, so that even on a slow disk the reply is sent before the request times out."""
 _LOOKED_UP_KEYS: Final = 8
 
 Visitor = Callable[[bytes, int, bytes], bool]
@@ -35,11 +35,13 @@ Visitor = Callable[[bytes, int, bytes], bool]
 
 
 class LeafScan:
-    """Scans some leaves of a partition's tree. `n` selects the tree: usually that of the buckets with n replicas."""
+    """Reads the records that belong to some leaves of a partition's Merkle tree.
+
+    `n` selects the tree (`dynamo.ring.schemes`). Usually it is the tree of the buckets with n replicas.
+    """
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
-        """`is_transfer` marks a scan for a bootstrap. It has its own rate limit, and reads all leaves if none are
-        given."""
+        """`is_transfer` is true for a bootstrap. Such a scan has its own rate limit, and empty `leaves` mean all."""
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage
@@ -49,8 +51,9 @@ class LeafScan:
         self._leaves = frozenset(leaves) if leaves or not is_transfer else None
 
     async def visit_records(self, after: bytes, upto: bytes, see: Visitor, keys: list[bytes] | None = None) -> bytes:
-        """Pass the records with `after` < key ≤ `upto` to `see`, or only those of `keys`. An empty `upto` means the
-        partition's end.
+        """Call `see` for each record with `after` < key ≤ `upto`. An empty `upto` means the partition's end.
+
+        If `keys` is given, only those keys are read.
 
         Returns `upto` if the range is complete, and otherwise the last key read: the scan ends early when `see` returns
         False, and when it has reached its limit of records or time. Raises `StorageError`.
@@ -82,7 +85,7 @@ class LeafScan:
                 return rows[-1][0]
 
     async def _look_up(self, keys: list[bytes], see: Visitor) -> bytes:
-        """Like `_scan`, for single keys."""
+        """Like `_scan`, but read only the given `keys` instead of a range."""
         for first in range(0, len(keys), _LOOKED_UP_KEYS):
             if first:
                 await pause(self._ports, 0)
@@ -95,7 +98,7 @@ class LeafScan:
         return b""
 
     def _visit(self, rows: list[tuple[bytes, bytes]], see: Visitor) -> bytes:
-        """Pass the records of the leaves to `see`. Returns the key at which `see` stopped the scan, or b""."""
+        """Call `see` for each row in the selected leaves. Returns the key at which `see` stopped the scan, or b""."""
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
         prefix, is_compared = b"", False
         for key, stored in rows:
@@ -105,7 +108,7 @@ class LeafScan:
                 try:
                     digest, _, body = unpack(key, stored)
                 except DamagedRecord:
-                    # The scan reads a snapshot, so check that the row is still current.
+                    # The scan reads a snapshot, so report the damage only if the row has not been overwritten since.
                     if self._storage.commits.get(key) == stored:
                         self._storage.records.on_damaged(key)
                 else:

@@ -103,7 +103,7 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
 
 
 class FillKeys(PeerRequest, frozen=True, tag=170):
-    """A `LeafKeys` for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""
+    """Like `LeafKeys`, for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""
 
     n: Count
     partition: Partition
@@ -119,7 +119,7 @@ class FillKeys(PeerRequest, frozen=True, tag=170):
 
 
 class ChosenKeys(PeerRequest, frozen=True, tag=236):
-    """A `LeafKeys` that compares only `keys`, so the peer need not scan the range."""
+    """Like `LeafKeys`, but only `keys` are compared, so the peer need not scan the range."""
 
     n: Count
     partition: Partition
@@ -137,11 +137,11 @@ class ChosenKeys(PeerRequest, frozen=True, tag=236):
 
 
 class RecentKeysReply(PeerReply, frozen=True, tag=238):
-    """The reply with the peer's digests of both nodes' recent keys, and the sum of its other records in each leaf."""
+    """Answers `RecentKeys` with the replier's digests of the keys that either node has changed recently."""
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
     remainders: Annotated[list[Hash], Meta(max_length=EXCHANGE_LEAVES_MAX)]
-    """For each leaf, the sum of the other records. Empty if the peer's tree is being rebuilt."""
+    """For each leaf, its hash without the records in `entries`. Empty if the replier's tree is being rebuilt."""
 
     def check(self, checks: Checks) -> None:
         checks.keys([key for key, _ in self.entries])

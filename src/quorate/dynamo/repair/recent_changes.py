@@ -1,8 +1,8 @@
 """Finds the keys that make two replicas' leaves differ, without a scan of their partition.
 
-The likeliest are the keys that either replica changed most recently (`dynamo.store.journal`). Both read these records,
-and take their digests out of the leaf. If the *remainders* are equal, no other key differs. So a journal that is short,
-stale or damaged can cost a scan, but cannot hide a difference.
+The most likely candidates are the keys that either replica changed most recently (`dynamo.store.journal`). Both
+replicas read these records, and XOR their digests out of the leaf's hash. If the results, the *remainders*, are equal,
+no other key differs. So a short, stale or damaged journal can force a scan, but cannot hide a difference.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _STEP_KEYS: Final = 4_096
 
 
 class RecentChanges:
-    """One replica's side of the search in some `leaves` of a tree. Both methods raise `StorageError`."""
+    """Searches this replica's recently changed keys in some `leaves` of a tree. Its methods raise `StorageError`."""
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int]) -> None:
         self._ports, self._load, self._storage = parts.ports, parts.load, parts.storage
@@ -43,7 +43,7 @@ class RecentChanges:
         return [key for keys in found.values() for key in keys]
 
     async def split_leaves(self, keys: list[bytes]) -> tuple[dict[bytes, int], list[int]] | None:
-        """The digests of `keys`, and the remainder of each leaf without them. None if the tree is not ready."""
+        """Return the digests of `keys`, and each leaf's hash without those keys. None if the tree is being rebuilt."""
         by_leaf: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
         await self._group_by_leaf(by_leaf, keys, 2 * DEPTHS[-1])
         await admission(self._ports, self._load.background, 1 + len(keys) // SCAN_RECORDS_PER_OPERATION)
@@ -53,7 +53,7 @@ class RecentChanges:
                 size_bytes = 0
                 await pause(self._ports, 0)
             await self._storage.cold_reads.rows(Space.DATA, list(leaf_keys))
-            # No write may come between the reads of the records and of their leaf.
+            # Read the records and their leaf's hash without an `await` in between, so that they match.
             records = self._storage.records.read_many(list(leaf_keys))
             if not self._trees.ready(self._partition, self._n):
                 return None
@@ -67,7 +67,7 @@ class RecentChanges:
         return digests, remainders
 
     async def _group_by_leaf(self, by_leaf: dict[int, dict[bytes, None]], keys: list[bytes], keys_max: int) -> None:
-        """Add each of `keys` that belongs to one of the leaves, until that leaf has `keys_max`."""
+        """Sort `keys` into `by_leaf`, up to `keys_max` for each leaf. Keys of other leaves or trees are ignored."""
         trees, prefix = self._trees, self._partition.to_bytes(2, "big")
         for count, key in enumerate(keys, 1):
             held = by_leaf.get(leaf_of(key, trees.leaf_count))

@@ -25,8 +25,8 @@ Durability = Literal["os", "fsync"]
 PlacementMode = Literal["spread", "together"]
 
 PINS = 24
-"""Buckets with `placement=together` are pinned to one of this many first partitions, whose owners take turns. Each pin
-that is in use costs every node a set of Merkle trees."""
+"""A bucket with `placement=together` uses the replicas of one partition, chosen from the first `PINS`. The number is
+small because each such partition in use costs every node another set of Merkle trees."""
 COPIES_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
 EACH = "each"
@@ -171,7 +171,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         return msgspec.structs.replace(self, **values)
 
     def over(self, below: BucketProperties, bucket: bytes = DEFAULTS) -> BucketProperties:
-        """Apply these settings of `bucket` over `below`. Setting n also resets r and w to a majority."""
+        """Return the properties `below`, overridden by these settings. Setting n also resets r and w to a majority."""
         n, r, w, strict = below.n, below.r, below.w, below.strict
         conflicts = below.conflicts if self.conflicts is None else self.conflicts
         if self.n is not None:

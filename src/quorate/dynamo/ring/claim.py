@@ -1,7 +1,7 @@
 """Assigns the partitions (tokens) to members: a deterministic function of the previous owners and the new members.
 
-Tokens are dealt out by weight, as in the paper's strategy 3 (§6.2). Hashing them would let shares differ by tens of per
-cent, and a fresh layout for each change would move nearly all data.
+Tokens are dealt out by weight, as in the paper's strategy 3 (§6.2). Placing tokens by hash would let the members'
+shares differ by tens of per cent, and a fresh layout for each change would move nearly all data.
 
 1. Each member's *quota* is its share of the tokens by weight, rounded up or down.
 2. Members above their quota, and members that leave, give up their surplus, spread evenly around the ring.

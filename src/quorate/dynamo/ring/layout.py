@@ -4,9 +4,10 @@ If any n consecutive tokens are on distinct hosts, a partition's replicas are si
 even. Where two of them share a host, the preference list skips one, and the next member gets extra load. *Crowding*
 measures this: it counts the pairs of tokens less than n apart that share a host or, with a much lower weight, a zone.
 
-Tokens are dealt in ring order, each to the member that is furthest behind its quota, with a penalty for crowding. The
-order varies from round to round. In a fixed rotation a member would have the same neighbours everywhere, and when it
-left, only a few members could take its tokens. Swaps then repair the remaining crowding, usually where the ring closes.
+Tokens are dealt in ring order, each to the member with the largest *deficit* (tokens due so far minus tokens received),
+less a penalty for crowding. The order varies from round to round. In a fixed rotation a member would have the same
+neighbours everywhere, and when it left, only a few members could take its tokens. Swaps then repair the remaining
+crowding, usually where the ring wraps around.
 
 The layout affects only balance. Preference lists skip repeated hosts whatever the layout is.
 """
@@ -20,10 +21,10 @@ from quorate.base.members import Member
 HOST_CROWDING = 100
 ZONE_CROWDING = 1
 HOST_PENALTY_TOKENS = 4.0
-"""A member counts as this many tokens less behind its quota for each nearby token on its host."""
+"""Subtracted from a member's token deficit for each nearby token on the same host."""
 ZONE_PENALTY_TOKENS = 1.0
 VARIATION_TOKENS = 1.0
-"""The size of the pseudo-random term that varies the order of dealing."""
+"""The largest pseudo-random amount added to a member's token deficit, so that the order of owners varies."""
 SWAPS_TRIED_MAX = 8_000
 """The most swaps that `reduce_crowding` tries. This keeps it under a second, even if some crowding cannot be
 removed."""
@@ -94,7 +95,8 @@ class Layout:
         return [self._host[number] for number in owned], [self._zone[number] for number in owned]
 
     def _crowding(self, place: int) -> int:
-        """Return the crowding at `place`. It is cached, because the same sequences of owners recur very often."""
+        """Score how many tokens near `place` share its host or zone. Cached, because sequences of owners often
+        recur."""
         owners, reach = self.owners, self._reach
         if reach <= place < len(owners) - reach:
             around = tuple(owners[place - reach : place + reach + 1])

@@ -30,9 +30,11 @@ from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
 
 ANCHOR_DISTANCE = 32
-"""The number of partitions between two anchors. A larger distance saves memory, and makes walks longer."""
+"""The distance between *anchors*, the partitions whose order of members is precomputed. A larger distance saves memory,
+but makes each preference list slower to build."""
 FEW_MEMBERS_MAX = 6
-"""In a cluster up to this size, many partitions have the same walk, so they share one cached preference list."""
+"""In a cluster up to this size, many partitions have the same order of members, and share one cached preference
+list."""
 
 Replicas = tuple[int, ...]
 
@@ -57,7 +59,7 @@ class PreferenceLists:
         self._walks_as_they_are = self._hosts == len(self._labels) and self._zones in (1, len(self._labels))
         self._anchors = _anchors(ring.owners, sorted(self._labels))
         self.first_with_same_walk: Sequence[int] = range(len(ring.owners))
-        """For each partition, the lowest partition that is known to have the same walk."""
+        """For each partition, the lowest partition from which a clockwise walk meets the members in the same order."""
         if len(self._labels) <= FEW_MEMBERS_MAX:
             self.first_with_same_walk = first_equal(_walks(ring.owners, self._anchors[-1]))
         self._lists: dict[int, list[PreferenceList | None]] = {}

@@ -69,7 +69,7 @@ def regions_kept(scheme: Scheme) -> tuple[int, int]:
 
 
 def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
-    """Return the partition to which the scheme is pinned, before and after the plan. None means that it is spread."""
+    """Return the partition to which the scheme is pinned, before and after the plan. None means not pinned."""
     before, after = divmod(scheme >> _PINS_SHIFT, 1 << _SHIFT)
     return before - 1 if before else None, after - 1 if after else None
 

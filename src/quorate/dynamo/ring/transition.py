@@ -29,9 +29,9 @@ class Stage(IntEnum):
     """The progress of a plan."""
 
     CONNECT = 0
-    """Requests are served as if there were no plan, so a new member that never connects does no harm."""
+    """New members connect. Requests still ignore them, so a new member that never connects does no harm."""
     READ_OLD = 1
-    """From this stage on, writes go to both sides."""
+    """Reads use the old replicas. From this stage on, writes go to both the old and the new ones."""
     READ_NEW = 2
 
 
@@ -66,7 +66,7 @@ class Transition(msgspec.Struct, frozen=True):
 
     @property
     def reads_before(self) -> bool:
-        """True while reads still go to the side before the plan."""
+        """True while reads still go to the replicas from before the plan."""
         return self.stage != Stage.READ_NEW
 
     @property

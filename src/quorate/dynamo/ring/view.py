@@ -45,8 +45,8 @@ class Placement:
         self.healthy_plan: Any = None
         """Caches the `PutPlan` that puts use while all replicas are healthy (`dynamo.quorum.put_plan`)."""
         self.sides: tuple[Replicas, ...] = ()
-        """The two sides during a membership change, or empty if they are equal. A write needs W replicas on each
-        side."""
+        """The old and the new replicas during a membership change, or empty if they are the same. A write needs W
+        acknowledgements from each group."""
 
         # In a cluster with several regions, `metadata.view` overwrites the following attributes.
         self.all_replicas = write_replicas
@@ -70,7 +70,8 @@ class BucketView:
     """A bucket's properties and placements, in the form that requests use."""
 
     def __init__(self, properties: BucketProperties, quorum: Quorum, read: Quorum, placements: list[Placement]) -> None:
-        """`quorum` holds the bucket's N, R and W. Reads use `read` instead, which differs only during a ring change."""
+        """`quorum` is the bucket's N, R and W. `read` is the quorum for reads, which differs only during a ring
+        change."""
         self.properties = properties
         self.scheme = quorum.scheme
         self.placements = placements

@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 BOOTSTRAP_KEY = b"filling"
 SUSPECT_KEY = b"suspect"
 REPLICA_WAIT_MS = 5_000.0
-"""How long suspect partitions wait for replicas that have not connected yet."""
+"""After a power failure, how long the bootstrap waits for replicas that have not connected yet."""
 ALL = b"1"
 """Stored in place of a list of partitions, to mean all of them. A damaged list means the same."""
 HINT_POLL_INTERVAL_MS = 500.0
@@ -106,8 +106,9 @@ class Bootstrap:
             self.suspect_all()
 
     def suspect_all(self) -> None:
-        """Compare all partitions again. Those that are not already bootstrapping become suspect. Raises
-        `StorageError`.
+        """Bootstrap all partitions, because the store may have lost its last writes. Raises `StorageError`.
+
+        Partitions that were not bootstrapping become *suspect*: they do not wait for replicas that are down.
         """
         if not self._view.other_numbers:
             return
@@ -293,7 +294,7 @@ class Bootstrap:
         ]
 
     def waits_for(self) -> list[int]:
-        """The unreachable members that block the bootstrap of a partition that waits for no reachable one."""
+        """The unreachable members for which the bootstrap waits. Partitions that can still progress are ignored."""
         if not self.partitions or not self._view.serves:
             return []
         out_of_reach = self._unreachable_replicas()
@@ -304,7 +305,7 @@ class Bootstrap:
         return sorted(missing)
 
     def finish(self, partition: int) -> None:
-        """End the bootstrap of a partition to which no other replica can add anything."""
+        """End the bootstrap of `partition`, because no other replica has data that this node lacks."""
         if self.partitions.pop(partition, None) is not None and not self.partitions:
             self._finished()
 
@@ -319,5 +320,5 @@ class Bootstrap:
         try:
             self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, None), (Space.META, SUSPECT_KEY, None)])
         except StorageError as error:
-            # Harmless: the next start bootstraps again.
+            # This failure is harmless: the node just repeats the bootstrap at its next start.
             log.error("cannot record that the bootstrap has finished: %s", error)

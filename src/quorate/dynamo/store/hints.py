@@ -27,15 +27,17 @@ from quorate.storage.documents import load_whole, sealed
 log = logging.getLogger(__name__)
 
 _SCANNED_BYTES_MAX: Final = MIB
-"""At startup, hints are counted by a scan if they total at most this many bytes. Larger totals are stored instead."""
+"""Up to this total size, a starting node counts its hints by scanning them. Above it, the counts are kept on disk."""
 _TOTALS_KEY: Final = PREFIX + b"hints"
-"""The totals share the journal's prefix, so that a rollback discards them too."""
+"""The key of the stored hint counts. It has the journal's prefix, so a downgrade to Quorate 0.11 deletes it instead of
+leaving it stale."""
 
 
 @dataclass
 class Backlog:
     since_ms: float
-    """The monotonic time since which these hints have been waiting. Hints found at startup count from then."""
+    """The monotonic time since which these hints have been waiting. For hints found at startup, it is the time of the
+    start."""
     hints: int = 0
     size_bytes: int = 0
 
@@ -199,7 +201,8 @@ class HintStore:
             return None, size_bytes
 
     def _add(self, replica: int, hints: int, size_bytes: int) -> None:
-        """Count a change of the hints. The caller queues it in the same batch."""
+        """Update the number and size of the hints for `replica`. The caller queues the hint itself in the same
+        batch."""
         self._count(replica, hints, size_bytes)
         if self.size_bytes > _SCANNED_BYTES_MAX:
             totals = [(number, backlog.hints, backlog.size_bytes) for number, backlog in self.by_replica.items()]

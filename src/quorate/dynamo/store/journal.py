@@ -1,12 +1,14 @@
-"""The journal of changes to the hash trees. It spares both a start and a repair from reading all records.
+"""The journal of changes to the Merkle trees. With it, neither a restart nor a repair has to read all records.
 
-Each commit batch has one more row, with its keys and the changes of their digests. A start replays these rows onto the
-last checkpoint of the trees (`replica.saved_trees`). A checkpoint deletes the rows, but keeps each partition's keys in
-*segments*, where anti-entropy looks for recent changes (`dynamo.repair.recent_changes`). Those keys are only hints.
+Each commit batch includes one journal row, which lists the batch's keys and how their digests changed. At startup, the
+node replays these rows onto the last checkpoint of the trees (`replica.saved_trees`). A checkpoint deletes the rows,
+but keeps each partition's changed keys in lists called *segments*. Anti-entropy looks there first for differences
+(`dynamo.repair.recent_changes`), but does not rely on the lists being complete.
 
-Quorate 0.11 writes no journal, but deletes all rows under `PREFIX` when it starts. So a rollback leaves nothing stale.
+Quorate 0.11 writes no journal, but deletes all rows under `PREFIX` when it starts. So a downgrade leaves no stale
+journal.
 
-Rejected: a row with the digest of each key, ordered by leaf. It would also find old differences, but doubles writes.
+The alternative, an index of all keys' digests by leaf, would also find old differences, but would double the writes.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from quorate.storage.documents import opened, sealed
 PREFIX: Final = b"tree:"
 ROWS: Final = b"tree:j"
 _ROW_OVERHEAD_BYTES: Final = 128
-"""Replaying a row takes about as long as replaying this many more bytes."""
+"""The fixed cost of replaying one row, expressed in bytes. It is added to each row's size."""
 _META: Final = Space.META
 _encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
 
@@ -56,21 +58,22 @@ class Journal:
         self._commits = commits
         self.bytes_max = bytes_max
         self.size_bytes = 0
-        """The size of the rows since the last checkpoint began."""
+        """The total size of the journal rows written since the last checkpoint began."""
         self.number = 0
         """The number of the next row."""
         self._changes: list[object] = []
-        """The content of the next row: keys alternate with the changes of their digests."""
+        """The content of the next row: a flat list in which each key is followed by its old digest XOR its new one."""
         self.keys: list[list[bytes]] = [[] for _ in range(partitions)]
         """For each partition, the changed keys that are in no segment yet, oldest first."""
         self.segments = [0] * partitions
-        """How many segments each partition has ever had."""
+        """For each partition, how many segments (stored lists of changed keys) were written, including replaced
+        ones."""
         self.is_unsaved = [False] * partitions
         """True for each partition whose trees differ from their checkpoint."""
         self._request_checkpoint: Callable[[], None] | None = None
 
     def start(self, request_checkpoint: Callable[[], None]) -> None:
-        """Add a row to each batch from now on. A node that makes no checkpoints never calls this."""
+        """Add a journal row to each commit batch from now on. A node that never saves its trees does not call this."""
         self._request_checkpoint = request_checkpoint
         self._commits.journal_row = self.take_row
 
@@ -83,7 +86,7 @@ class Journal:
             self._changes.append(delta)
 
     def take_row(self) -> WriteOperation | None:
-        """The row of all changes since the last one. It must be written in the same batch as their records."""
+        """Return a journal row with the changes since the previous row. Write it in the same batch as the records."""
         if not self._changes:
             return None
         changes, self._changes = _encode(self._changes), []
@@ -115,7 +118,7 @@ class Journal:
     # --- Recently changed keys ---
 
     def store_keys(self, partition: int) -> None:
-        """If a partition has many changed keys, move them to a segment, which replaces its oldest one."""
+        """If a partition has many changed keys, store them as a new segment, which overwrites the oldest segment."""
         segment = _encode(self.keys[partition])
         if self.keys[partition] and 8 * len(segment) * len(self.keys) >= self.bytes_max:
             self._commits.put_meta(_segment_key(partition, self.segments[partition]), sealed(segment))
@@ -123,7 +126,7 @@ class Journal:
             self.keys[partition] = []
 
     def segment_rows(self, partition: int, count: int) -> list[bytes]:
-        """The rows of a partition's latest `count` segments, newest first."""
+        """The keys under which a partition's latest `count` segments are stored, newest first."""
         total = self.segments[partition]
         return [_segment_key(partition, total - 1 - age) for age in range(min(count, total, JOURNAL_SEGMENTS_MAX))]
 

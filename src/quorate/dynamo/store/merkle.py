@@ -6,7 +6,7 @@ reads nothing. In a classic tree of hashes, each write would have to rehash all 
 differences, but an attacker could forge a match.
 
 There is one tree for each partition and *scheme*: a group of buckets with the same replicas (`dynamo.ring.schemes`). A
-`Forest` keeps a scheme's trees in lists, which take ten megabytes more than arrays, but are faster to update.
+`Forest` keeps a scheme's trees in Python lists. These take ten megabytes more than arrays, but are faster to update.
 
 Invariant: a key's leaf depends only on the key and the number of partitions.
 """
@@ -21,7 +21,7 @@ from operator import xor
 from typing import Any, Final
 
 LEAVES_TOTAL: Final = 1 << 18
-"""The number of leaves in all partitions together. A million records put four into each leaf."""
+"""The number of leaves in all partitions together. With a million records, each leaf covers about four."""
 LEAVES_MIN: Final = 16
 LEAVES_MAX: Final = 1_024
 FAN_OUT: Final = 16
@@ -64,7 +64,7 @@ class Forest:
         self._leaves: list[Any] = [0] * (partitions * leaf_count)
         self._zero_leaves = [0] * leaf_count
         self.roots: list[Any] = [0] * partitions
-        """Sums are typed `Any`, so that compiled code need not convert each 64-bit integer."""
+        """The root hash of each partition. The type is `Any`, so that mypyc need not convert each 64-bit integer."""
         self._shift = leaf_count.bit_length() - 1
         self._mask = leaf_count - 1
 

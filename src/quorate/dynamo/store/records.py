@@ -62,7 +62,7 @@ class RecordStore:
 
         Background work passes `remember=False`, so that it does not evict clients' records from the cache.
         """
-        cached: Any = self._cache.get(key)  # With its real type, compiled code would unpack and repack the tuple.
+        cached: Any = self._cache.get(key)  # Typed `Any`, or mypyc would unpack and repack the tuple.
         if cached is not None:
             return cached  # type: ignore[no-any-return]
         stored = self._commits.get(key)
@@ -226,7 +226,10 @@ class RecordStore:
         on_conflict: CommitCallback | None,
         flags: int,
     ) -> None:
-        """The part of `merge` for a record that is not simply the next. `theirs` is `body`, decoded."""
+        """The slow path of `merge`, for a record that is not just the local one plus one write.
+
+        `theirs` is the decoded `body`.
+        """
         replaced, marker, mine_body = (ABSENT_DIGEST, 0, b"") if stored is None else stored
         if mine_body == body:
             self._commits.wait(synced, callback, argument)
@@ -273,7 +276,7 @@ class RecordStore:
         return stored if stored is not None and stored[0] == digest else None
 
     def remove_read(self, key: bytes, stored: Stored, callback: CommitCallback, argument: Any) -> None:
-        """Remove the record that `read` or `read_many` has just returned."""
+        """Remove the record of `key`. `stored` must be what `read` or `read_many` has just returned for it."""
         self._trees.update(key, stored[0])
         self._cache.forget(key)
         self._commits.put(key, None, False, callback, argument)

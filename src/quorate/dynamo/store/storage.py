@@ -1,4 +1,4 @@
-"""The local storage of a node: its records, their hash trees, and its hints, all behind one commit queue."""
+"""The local storage of a node: its records, their hash trees, and its hints, which all share one commit queue."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from quorate.storage.record_cache import RecordCache
 
 
 class Storage:
-    """The stores that the paper needs. `replica.storage` adds the others."""
+    """Holds the records, Merkle trees and hints of the paper's design. `replica.storage` extends it with other
+    stores."""
 
     def __init__(
         self,
@@ -45,8 +46,8 @@ class Storage:
         self.hybrid_clock = HybridLogicalClock(options.clock_skew_max_ms)
         self.versions = self._open_versions(ports)
         self.first_actor = 0
-        """Identifies the writes that this node accepts while it is cut off from all peers (`replica.lone_spans`):
-        their ids in version vectors are at least this. 0 at other times."""
+        """While this node is cut off from all peers, the lowest actor id that its writes use. Otherwise 0. This
+        identifies the writes that it accepted alone (`replica.lone_spans`)."""
         self.began_empty = next(iter(engine.scan(Space.DATA, b"", b"\xff\xff\xff")), None) is None
         self.values = self._open_values(ports)
         self.records = RecordStore(ports, self.commits, self.cache, self.trees, self.hybrid_clock, self.values)

@@ -49,7 +49,7 @@ DISK_RETRY_MS: Final = 1_000.0
 
 
 class Trees:
-    """One `Forest` for each scheme that some bucket has."""
+    """Maintains this node's Merkle trees: one `Forest` for each *scheme* (buckets with the same replicas)."""
 
     def __init__(
         self,
@@ -69,13 +69,13 @@ class Trees:
         self.partitions = view.ring.partitions
         self.leaf_count = leaves_per_partition(self.partitions)
         self._partitions_to_rebuild: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
-        """The partitions to rebuild, in order, each with the last storage key that the walk has read."""
+        """The partitions to rebuild, in order, each with the last storage key that its rebuild has read."""
         self._damaged: dict[bytes, None] = {}
-        """The keys of known damaged records, oldest first. The list is capped: rediscovering one only costs a
-        rebuild."""
+        """The keys of known damaged records, oldest first. Their number is limited: finding a forgotten one again only
+        causes another rebuild."""
         self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
         self._last_step_read_records = True
-        """True if the walk's last step read any records. If not, its next step needs no budget for background work."""
+        """True if the last rebuild step read any records. If not, the next step bypasses the background work budget."""
         self._partitions_to_move: dict[int, None] = {}
         """The partitions in which records have yet to be moved to the trees of another scheme."""
         self._former_schemes: dict[bytes, Scheme] = {}
@@ -129,7 +129,7 @@ class Trees:
         return partition not in self._partitions_to_rebuild and self.forests[scheme].empty(partition)
 
     def report(self) -> dict[str, Any]:
-        """The part of `status` that describes the trees."""
+        """Return the state of the trees for the node's status report."""
         return {
             "partitions": self.partitions,
             "ready": 0
@@ -264,7 +264,7 @@ class Trees:
             del self._damaged[next(iter(self._damaged))]
 
     def _discard(self, partition: int) -> None:
-        """Empty the trees of a partition, so that the walk rebuilds them from its first key."""
+        """Empty the trees of a partition, so that they are rebuilt from its first key."""
         for forest in self.forests.values():
             forest.clear(partition)
         self._partitions_to_move.pop(partition, None)
@@ -354,7 +354,8 @@ class Trees:
         last = b""
         upto = end
         for key, stored in self._ports.engine.bulk_scan(Space.DATA, begin, end):
-            # The seek alone may use up the time, so first take the rows that it has read ahead.
+            # The first seek may use up the time slice. Still take the rows that the engine has already read ahead, so
+            # that the step makes progress.
             is_late = time is not None and size_bytes >= _READ_AHEAD_BYTES and time.is_over()
             if len(digests) >= limit or size_bytes >= STEP_BYTES_MAX or is_late:
                 upto = last + b"\x00"

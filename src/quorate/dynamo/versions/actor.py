@@ -19,7 +19,8 @@ A put does not reuse an actor that has a sibling which the writer has not seen: 
 that sibling. It takes another actor (`reusable_actor`). So each sibling is its actor's latest write, and a store adds
 no more entries to a clock than the key had siblings at one time.
 
-Rejected: an epoch stored with each key, which would be lost with the key; random epochs, which allow no floor.
+Two alternatives would not work. An epoch stored with each key would be lost with the key, and random epochs have no
+order, so there could be no floor.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""A store never jumps beyond this epoch, whatever its clock or a peer reports. That leaves room to keep counting up."""
+"""A store never skips ahead beyond this epoch, whatever its clock or a peer reports, so it cannot run out of epochs."""
 
 BIRTH_RANDOM_BITS: Final = 7
 _BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS
@@ -51,8 +52,10 @@ def make_actor(member: int, epoch: int) -> Actor:
 
 
 def memberless_actor(number: int) -> Actor:
-    """An actor for records that belong to no member, such as bulk-loaded ones. Its member number exceeds all real
-    ones."""
+    """An actor for records that no member has written, such as bulk-loaded ones.
+
+    It uses the member number 32,767, far above the numbers that clusters reach in practice.
+    """
     return make_actor(0x7FFF, number & EPOCH_MASK)
 
 
@@ -66,7 +69,8 @@ def epoch_of(actor: Actor) -> int:
 
 
 def may_reuse_marker(local_actor: Actor, floor_epoch: int, member: int) -> bool:
-    """True if `member` may reuse the marker `local_actor`: it is one of its own actors, and is not below the floor."""
+    """True if `member` may write as `local_actor` again: the actor is its own, and its epoch is at least
+    `floor_epoch`."""
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 
 

@@ -1,9 +1,9 @@
 """Encodes the siblings of records that the first release (data format 1) wrote. Skip this at a first reading.
 
-There, concurrent writes through one node shared an actor (their name in version vectors). They must keep it, because
-clocks and contexts refer to it. But today's encoding allows only one sibling per actor. So such a sibling is encoded
-under an *alias*: an actor of the nonexistent member 0, derived from the sibling's dot. The alias keeps an entry in the
-clock, and decoding restores the real actor. New writes never create aliases.
+In that release, concurrent writes through one node shared an actor (their name in version vectors). They must keep it,
+because clocks and contexts refer to it. But today's encoding allows only one sibling per actor. So such a sibling is
+encoded under an *alias*: an actor of the nonexistent member 0, derived from the sibling's dot. The alias keeps an entry
+in the clock, and decoding restores the real actor. New writes never create aliases.
 """
 
 from __future__ import annotations

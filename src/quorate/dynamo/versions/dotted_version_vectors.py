@@ -11,7 +11,7 @@ for Eventually Consistent Stores", DAIS 2014):
 - That holds only if no dot is ever issued twice, which `actor` ensures.
 - A write has a later time than all that it replaces. So last-write-wins never contradicts causality.
 
-These functions see only siblings. A full node wraps them in `values.versions.algebra`.
+These functions handle only siblings, not collections. The server wraps them in `values.versions.algebra`.
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ class _StoredEpochs(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
-    """The floor to go back to once the peers confirm that this store is not an old copy. 0 if there is none."""
+    """The oldest usable epoch before a restore was suspected, or 0. It applies again if the peers rule out the
+    restore."""
 
 
 class Epochs:
@@ -48,7 +49,7 @@ class Epochs:
         self._on_failure = on_failure
         self._is_reserving = False
         self._ceiling = 0
-        """The highest ceiling that has been written to the engine."""
+        """The end of the reserved epochs, as last written to the engine."""
         self._former_floor = 0
         self._ready: Callable[[], None] = lambda: None
         raw = load(engine, EPOCH_KEY)
@@ -63,7 +64,7 @@ class Epochs:
         self._counter = EpochCounter(member, self.born)
 
     def _raise_floor_if_suspect(self, report: OpenReport, ceiling: int) -> None:
-        """Raise the floor if `report` shows that the store may have lost writes.
+        """Stop writing under all earlier epochs if `report` shows that the store may have lost writes.
 
         The floor is written immediately, because the next fsync erases the evidence of the loss.
         """
@@ -90,7 +91,7 @@ class Epochs:
         return self._counter.mint()
 
     def restore_floor(self) -> None:
-        """Lower the floor to its former value: the peers have confirmed that this store is not an old copy."""
+        """Allow the earlier epochs again, because the peers have confirmed that this store is not an old copy."""
         if self._former_floor:
             self.floor, self._former_floor = self._former_floor, 0
             try:

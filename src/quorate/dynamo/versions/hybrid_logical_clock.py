@@ -10,8 +10,8 @@ Invariants (Kulkarni et al., "Logical Physical Clocks", OPODIS 2014):
 - The times of one clock only grow, except for a write that must follow a time more than `skew_max_ms` ahead.
 - No peer or context can move the clock more than `skew_max_ms` ahead of the local wall clock.
 
-Rejected: refusing a put whose context is far ahead, which makes the key unwritable; adopting that context's time, which
-lets one machine with a wrong year set every node's clock for good.
+A put whose context is far in the future is accepted, because refusing it would make the key unwritable. But the clock
+does not adopt that time, or one machine with a wrong year could set every node's clock for good.
 """
 
 from __future__ import annotations

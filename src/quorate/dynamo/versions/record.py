@@ -99,7 +99,7 @@ def finish_decoding(record: Record) -> None:
     Raises `msgspec.DecodeError` if siblings or elements are out of order, or the clock does not cover them.
     """
     clock, last, has_aliases = record.clock, 0, False
-    siblings: list[Any] = record.siblings  # With its real type, compiled code would copy each actor to look it up.
+    siblings: list[Any] = record.siblings  # Typed `Any`, or mypyc would copy each actor to look it up.
     for sibling in siblings:
         actor: int = sibling.actor
         has_aliases = has_aliases or actor < ALIAS_END

@@ -53,9 +53,9 @@ shortens the expiry, so that the shortened copy wins a merge."""
 EXPIRY_CHANGED: Final = 1 << 8
 """Added to `Sibling.kind` each time a client changes the expiry. Of two copies of a value, the higher `kind` wins."""
 HIDES_OLDER: Final = (0,)
-"""The `Sibling.deleted` of a value with `hides_older`."""
+"""Stored in the field `Sibling.deleted` of a value to make its property `hides_older` true."""
 KIND_MAX: Final = 1 << 62
-"""An upper bound that no real value's `kind` reaches."""
+"""The upper bound of `Sibling.kind`. No real value reaches it."""
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -115,7 +115,10 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def ends(self) -> tuple[int, ...]:
-        """All operations that this write ends. For a tombstone, that includes those of the values that it deleted."""
+        """The ids of the operations whose retries this write makes obsolete.
+
+        For a tombstone, they include the operation ids of the values that it deleted.
+        """
         return self.ended + self.deleted if self.kind == TOMBSTONE else self.ended
 
 
@@ -145,7 +148,8 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key_hash: Hash = 0
     """The hash of the key that the context belongs to, or 0 if that is unknown."""
     ended: Ended = ()
-    """The `Sibling.ended` ids of the siblings that the client read. A put with this context lists them as ended too."""
+    """The ids of earlier writes, copied from `Sibling.ended` of the siblings that the client read. A put with this
+    context inherits them."""
     marks: Annotated[tuple[ObservedReset, ...], Meta(max_length=CONTEXT_MARKS_MAX)] = ()
     """For a counter: the amount that the client read from each node's share. A put with this context subtracts it."""
     shown: Annotated[tuple[Actor, ...], Meta(max_length=CONTEXT_ENTRIES_MAX)] | None = None
@@ -153,7 +157,8 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
     written again (`values.plain.second_round`), a put with this context keeps it, because the client never saw that
     value."""
     operations: Operations = ()
-    """The operation ids of the siblings that were read. A put with this context also ends their other attempts."""
+    """The operation ids of the siblings that were read. A put with this context also replaces retries of those
+    writes."""
     since: Count = 0
     """For a collection or counter: elements older than this time had expired, so the client did not see them. A put
     with this context keeps them, because another replica may have extended their TTL (`values.plain.unread`)."""

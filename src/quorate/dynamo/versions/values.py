@@ -41,7 +41,7 @@ class Values:
         return None
 
     def note_write(self, key: bytes, body: bytes) -> None:
-        """Called with each record that joins the commit queue."""
+        """Called with each record that is queued for writing."""
 
     # A replica must have a record's pages before it stores the record.
 

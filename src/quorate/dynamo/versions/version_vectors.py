@@ -7,7 +7,8 @@ never changed in place.
 A vector never covers a counter that has not been issued yet. Otherwise three writes could replace each other in a
 circle, and leave nothing.
 
-Rejected: one entry per client. Such vectors must be truncated, which creates false conflicts (the paper's §4.4).
+Entries are per node, not per client. Per-client vectors must be truncated, which creates false conflicts (the paper's
+§4.4).
 """
 
 from __future__ import annotations

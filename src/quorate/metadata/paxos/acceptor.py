@@ -47,8 +47,10 @@ class Acceptor:
         return self._ledger.hold(Promise(message.base, message.ballot, state.accepted))
 
     def on_accept(self, sender: int, message: Accept) -> HeldReply[Reply]:
-        """Vote for the proposed ring, or refuse. Raises `PeerError` for an invalid ring, or a second one in a
-        ballot."""
+        """Vote for the proposed ring, or refuse.
+
+        Raises `PeerError` if the ring is invalid, or differs from one already proposed under the same ballot.
+        """
         refused = self._refused(sender, message)
         if refused is not None:
             return refused

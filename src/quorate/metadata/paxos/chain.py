@@ -2,8 +2,8 @@
 
 Rings are ordered by *position*: how often an operator has forced a ring without a vote, and then the version. The node
 adopts any decided ring with a higher position. Skipped versions do not matter, because each ring is complete. A ring
-counts as *confirmed* once it is durable. Methods that change state return a `Held`, a result that the caller may use
-only after it has synced the Paxos state, the *ledger*.
+counts as *confirmed* once it is durable. Methods that change state return a `HeldReply`, a result that the caller may
+use only after it has synced the Paxos state, the *ledger*.
 
 Two different rings with the same position are a *fork*. The node keeps its own, and reports the other
 (`node.admin.forks`). Choosing one by digest would silently undo a decision on which acknowledged writes may depend.
@@ -123,12 +123,12 @@ class RingChain:
         return ring if ring.position > known.position else None
 
     def on_prepare(self, sender: int, message: Prepare) -> HeldReply[Reply]:
-        """Adopt the ring that the message brings, if any, and let the acceptor answer. Raises `PeerError`."""
+        """Adopt the ring attached to the message, if any, and let the acceptor answer. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_prepare(sender, message)
 
     def on_accept(self, sender: int, message: Accept) -> HeldReply[Reply]:
-        """Adopt the ring that the message brings, if any, and let the acceptor vote. Raises `PeerError`."""
+        """Adopt the ring attached to the message, if any, and let the acceptor vote. Raises `PeerError`."""
         self._catch_up(sender, message)
         return self._acceptor.on_accept(sender, message)
 

@@ -77,7 +77,7 @@ class Ledger:
         self.now = saved
         self.durable = saved
         self.serial = self.durable_serial = 0
-        """The number of changes that led to `now`, and to `durable`."""
+        """How many changes `now` and `durable` each include."""
 
     def change(self, state: LedgerState) -> None:
         """Make `state` the current state. It is not durable yet."""
@@ -98,8 +98,9 @@ class Ledger:
 
 
 class HeldReply(Generic[T]):
-    """A reply that must wait for the disk. Call `state_to_sync`, sync the state that it returns, and get the reply from
-    `saved`.
+    """A reply that may be sent only once the state that it reports is on disk.
+
+    Call `state_to_sync`, sync the state that it returns, and then get the reply from `saved`.
 
     If the sync fails, the node cannot tell which promises are on disk. It must not vote again until it has restarted.
     """

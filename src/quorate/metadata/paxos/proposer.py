@@ -40,13 +40,13 @@ from quorate.metadata.paxos.protocol import (
 CATCH_UPS_MAX: Final = 3
 """How often one attempt may send the ring `base` to a voter that reports having only an older ring."""
 ATTEMPTS_MAX: Final = 24
-"""The most attempts for one change, which take about a minute in all."""
+"""The most attempts to decide one ring change. Together they take about a minute."""
 ATTEMPT_TIMEOUT_MS: Final = 1_000.0
 BACKOFF_MIN_MS: Final = 20.0
 BACKOFF_MAX_MS: Final = 2_000.0
 
 Outgoing = tuple[int, Prepare | Accept]
-"""A message with its recipient. One for the proposer's own node goes directly to its acceptor."""
+"""A message with its recipient. A message to the proposer's own node goes directly to the local acceptor."""
 
 
 class End(IntEnum):

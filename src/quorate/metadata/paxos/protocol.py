@@ -3,7 +3,7 @@
 Each version is one instance of single-decree Paxos among the *voters* of the previous version, its *base*. The paper
 spreads changes by gossip alone (§4.8.1), so two concurrent changes can produce two histories. Here the second change
 finds the first one decided, and is planned again on top of it. There is no log and no leader, because rings change
-rarely and the newest one says everything.
+rarely and the newest ring holds the complete state.
 
 To Paxos a ring is opaque bytes plus a list of voters. So an older release can vote on a ring and pass it on without
 losing fields that it does not know.

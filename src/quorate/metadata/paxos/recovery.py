@@ -101,18 +101,17 @@ class RecoveryRound:
 
     @property
     def has_result(self) -> bool:
-        """True if the round has something to store: an outcome (`memory`), or the fact that all other voters were
-        quiet."""
+        """True if the round has a result to store: an outcome (`memory`), or that no other voter knows of any vote."""
         return self.memory is not None or self.all_are_quiet
 
     @property
     def has_intact_voter(self) -> bool:
-        """True if a voter that is not wiped has answered, so that this node stops counting as wiped."""
+        """True if a voter that still has its data has answered. This node then no longer counts as wiped."""
         return bool(self._blank_voters or self._quiet_voters or self._lost_voters)
 
     @property
     def answer_count(self) -> int:
-        """The number of other voters that have answered as blank or quiet."""
+        """The number of other voters that have reported being at the ring `base` without a vote on its successor."""
         return len({*self._blank_voters, *self._quiet_voters})
 
     @property

@@ -76,7 +76,7 @@ def state_after_recovery(state: LedgerState, recovery: RecoveryRound) -> LedgerS
 
 
 def _younger_from(state: LedgerState) -> int:
-    """Return the lowest version such that a ring forced from it is known to postdate this member's loss of votes.
+    """Return the lowest ring version from which `quorate force` can only have started after this member lost its votes.
 
     If `state.younger_from` is not set (the member abstains, or an older release stored the state), that is the version
     after the member's current ring. For the founder of a new cluster it is the current version, because all voters have
@@ -92,6 +92,6 @@ def _is_younger(state: LedgerState, ring: RingValue) -> bool:
     if state.memory == Memory.LOST:
         return base_version == known.version == state.younger_from
     if state.memory == Memory.FOUNDING and base_version > known.version + 1:
-        # This member assumed that the cluster was new. The forced ring's base is too far ahead for that to be true.
+        # This member assumed that the cluster was new, but the ring was forced from too high a version for that.
         return False
     return base_version >= _younger_from(state)

@@ -7,10 +7,11 @@ If a plan changes a partition's replicas, the old and the new ones are its two *
 - Writes go to both sides, and need W acknowledgements from each. A member of both sides counts for both.
 - A fallback counts for the sides of the replica that it replaces, unless the write is strict.
 
-So a plan costs a sloppy bucket no availability. A strict write with N=3 and W=2 survives the failure of the joining
-node, but not of that node and one that stays. Letting the old side decide alone would lose data: a write on {2, 3} of
-the old side {1, 2, 3} would be missed by a read at {4, 1} of the new side {4, 1, 2}. The remedy is to abort the plan,
-which is possible throughout READ_OLD. In CONNECT, only the old side exists, and joining nodes are not even fallbacks.
+So a plan does not reduce the availability of a bucket with sloppy quorums. A strict write with N=3 and W=2 survives the
+failure of the joining node, but not of that node and one that stays. Letting the old side decide alone would lose data:
+a write on {2, 3} of the old side {1, 2, 3} would be missed by a read at {4, 1} of the new side {4, 1, 2}. The remedy is
+to abort the plan, which is possible throughout READ_OLD. In CONNECT, only the old side exists, and joining nodes are
+not even fallbacks.
 
 A *scheme* identifies the buckets with the same N, regions and pin (`dynamo.ring.schemes`). A bucket's *first region* is
 the first in the ring's order that stores it. Regions that do not decide a `conflicts=none` bucket may keep *non-voting
@@ -108,8 +109,8 @@ class JointPlacements:
         self._regions = regions_of(ring)
         self._region = self._regions[0] if region is None else region
         self._before = self._after = RegionalLists(ring if transition is None else transition.before, self._regions)
-        """The preference lists of each side. Members of the other side are left out, or they would fill up a list that
-        has fewer than N replicas."""
+        """The preference lists before and after the plan. Each uses only its own side's members. Otherwise members of
+        the other side would be added to a list with fewer than N replicas."""
         if transition is not None and self.moves:
             self._after = RegionalLists(transition.after, self._regions)
             self._last_resort = (*transition.joining, *transition.leaving)
@@ -197,8 +198,10 @@ class JointPlacements:
         return regions[:1] if kept & TOGETHER else regions
 
     def _regions_giving_up(self, scheme: Scheme) -> list[str]:
-        """Return the regions that stop storing these buckets or stop being first. The new first region copies from
-        them."""
+        """Return the regions from which the new first region must copy these buckets.
+
+        They are the regions that stop storing the buckets, and a region that stops being first.
+        """
         return [*self._dropping_regions(scheme), *self._former_first(scheme)]
 
     def _dropping_regions(self, scheme: Scheme) -> list[str]:
@@ -271,7 +274,7 @@ class JointPlacements:
         return held
 
     def _make(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
-        """`partitions` comes from `_placed_like`."""
+        """Compute a placement. `partitions` are those whose preference lists apply before and after the plan."""
         (old, new), (of_before, of_after) = partitions, counts_of(scheme)
         before_lists, after_lists = self._serving_lists(scheme, self._region)
         read = before_lists.of(old, of_before) if self.reads_before else after_lists.of(new, of_after)

@@ -1,9 +1,12 @@
-"""Chooses which replica of a group should lead it."""
+"""Chooses the leader among the replicas that run consensus for a `conflicts=none` bucket."""
 
 from __future__ import annotations
 
 
 def in_leader_order(voters: tuple[int, ...]) -> tuple[int, ...]:
-    """The order in which the voters lead. It depends only on the group, and gives neighbouring groups other leaders."""
+    """Return `voters` in their order of preference as leader.
+
+    The order depends only on the voters. It is rotated, so that overlapping groups tend to get different leaders.
+    """
     first = sum(voters) % len(voters)
     return voters[first:] + voters[:first]

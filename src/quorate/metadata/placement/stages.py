@@ -35,7 +35,7 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
     version = ring.version + 1
     before = side_of(ring)
     transition = Transition(plan, Stage.READ_OLD, version, version, before, after, list(stopped))
-    # A member of both sides keeps its place in the list, and gets its entry in `after`.
+    # A member that stays keeps its position in the list, but takes its new attributes from `after`.
     members = {member.number: member for member in [*before.members, *after.members]}
     return replace(
         ring,

@@ -46,7 +46,7 @@ is no source, and neither is a replica that has lost its disk; writes that only 
 them, a write is still on W − f of the other o − f, so min(o − W + 1, o − f) sources suffice. The same rule rebuilds a
 replica after the loss of its own disk (`dynamo.store.bootstrap`).
 
-A member that is merely unreachable exempts nobody from the rule. Beyond the rule, a new replica also compares itself
+The rule is not relaxed for a member that is merely unreachable. Beyond the rule, a new replica also compares itself
 with every reachable replica of O, which saves writes that used a lower W than the bucket's.
 
 The proof also requires that a node with a wiped disk learns the newest ring before it answers, that n, r and w change
@@ -185,8 +185,8 @@ def _awaited(
     """Return the new replicas in `pair` whose bootstrap the plan must still wait for.
 
     `whole` are the members that have finished, and `spared` the unreachable ones that are not joining. If the plan only
-    changes which region orders a bucket's pops, a majority of the replicas is enough, because pops read a majority. The
-    plan then does not wait for those in `spared`.
+    changes which region orders commands such as LPOP, a majority of the replicas is enough, because those commands read
+    a majority. The plan then does not wait for those in `spared`.
     """
     if not placements.moves_only_leases(alike[0].scheme, pair):
         return _unfilled_replicas(pair, whole, spared, alike)
@@ -237,8 +237,9 @@ def _confirmations(
     quorums: Sequence[Quorum],
     lacking: Callable[[Sequence[int], list[Quorum]], tuple[list[int], int]],
 ) -> Waiting | None:
-    """Combine the results of `lacking`, which returns a partition's old replicas that have not confirmed, and how
-    many more must.
+    """Return the confirmations that the plan still waits for in any partition, or None.
+
+    For one partition, `lacking` returns the old replicas that have not confirmed the ring, and how many of them must.
     """
     waited_for: set[int] = set()
     partitions = worst = 0

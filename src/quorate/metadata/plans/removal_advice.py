@@ -38,7 +38,10 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
 
 
 def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
-    """Return the names of the `lost` members for a command. Members that share a host, if all lost, get one name."""
+    """Return the names by which a command should refer to the `lost` members.
+
+    If all workers of a host are lost, the host's name stands for them.
+    """
     names: list[str] = []
     for name, workers in by_host(members, lambda member: (member.name, member.host)):
         gone = [member.name for member in workers if member.number in lost]
