@@ -195,6 +195,7 @@ return redis.call('RPUSH', KEYS[2], unpack(jobs))
 """
 
 
+@pytest.mark.sources
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("queue", ["b:a", "b:z"])
@@ -214,6 +215,7 @@ def test_a_long_script_and_the_steady_writers_of_its_keys_all_succeed(queue, siz
     assert client.call("ZADD", "b:delayed", 1, "last") == 1 and client.call("ZCARD", "b:delayed") == added + 1
 
 
+@pytest.mark.sources
 def test_a_script_whose_undeclared_keys_keep_changing_succeeds(monkeypatch):
     cluster = tagged()
     client, writer, number = cluster.client(2), cluster.client(3), 0
