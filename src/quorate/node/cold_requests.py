@@ -1,10 +1,12 @@
 """Holds back clients' requests and peers' messages until the rows that they will read are in memory.
 
 It runs before the router and before every handler, and only while the disk is slow (`storage.cold_reads`). To the
-protocols, the wait looks like a slow network. Requests and messages for one key keep their order, and others pass them.
+protocols, the wait looks like a slow network. Requests and messages for one key keep their order, while those for other
+keys may overtake them.
 
-Some needs show only while a request runs: the pages of a large collection, and the further keys of a transaction. The
-request then waits for them and runs again (`replica.pages.cold_pages`, `node.consistent.groups.executor`).
+A request discovers some of the rows that it needs only while it runs: the pages of a large collection, and the further
+keys of a transaction. The request then waits for them and runs again (`replica.pages.cold_pages`,
+`node.consistent.groups.executor`).
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ _WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
 
 _Request = GetRequest | PutRequest | ExpiryRequest
 _Needs = tuple[Sequence[object], Find]
-"""The queues ("lanes") in which a message keeps its order, and the function that finds its cold rows."""
+"""The queues ("lanes") in which a message waits its turn, and a function that lists the rows it needs from disk."""
 
 
 class ColdRequests(Component):
@@ -70,8 +72,7 @@ class ColdRequests(Component):
         self._cold = cold = node.storage.cold_reads
         self._pages = node.storage.cold_pages
         self._resumed_request: object = None
-        """The request or message whose wait has just ended. It runs now, although later ones are waiting in its
-        queues.
+        """The request or message whose wait has just ended. It must not queue again behind later arrivals.
         """
         self._disconnections: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
@@ -153,7 +154,8 @@ class ColdRequests(Component):
             log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
 
     def _refuse(self, member: int, message: Any) -> None:
-        """Report the overload to a coordinator. Other messages are dropped, and their senders repeat them."""
+        """Answer a read, a write or a forwarded request with an overload error. Drop other messages: their senders
+        repeat them."""
         kind, send = type(message), self._ports.transport.send
         if kind in _FORWARDS:
             self.refuse_forward(member, message, DISK_IS_BUSY)
@@ -203,8 +205,8 @@ class ColdRequests(Component):
         return rows
 
     def _needs_of_group(self, member: int, message: GroupMessage) -> _Needs:
-        """A voter reads a key only to apply its entry. The read starts when the entry arrives, and is usually over by
-        the time that a later message applies it."""
+        """Return the lanes and rows that a replica group's message waits for. A voter reads a key only when it applies
+        the key's log entry, so this prefetches the key as soon as the entry arrives."""
         entries = message.entries if isinstance(message, Accept | Promise) else []
         records = [pair for entry in entries for pair in entry.records.items()]
         self._cold.records([key for key, _ in records], writes=True).start(lambda _: None)

@@ -343,13 +343,13 @@ class Node:
     def serves(self) -> bool:
         return self.view.serves
 
-    # --- for metrics ---
+    # --- For metrics ---
 
     @property
     def measures(self) -> Measures:
         return self.load.measures
 
-    # --- for checks ---
+    # --- For consistency checks ---
 
     @property
     def trees(self) -> Trees:
@@ -359,7 +359,7 @@ class Node:
         """The keys and records that wait for the next group commit. A record of None is a removal."""
         return self.storage.commits.queued_between(b"", b"\xff\xff")
 
-    # --- inside ---
+    # --- Internals ---
 
     def _state(self) -> StoreState:
         empty = self.storage.trees.empty() and not self.storage.hints.by_replica and not self.storage.tails.busy

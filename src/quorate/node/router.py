@@ -99,7 +99,7 @@ class Router(NodeContext):
             self._plain_path.get(Get(bucket, request, reply, remaining_ms))
 
     def put(self, request: PutRequest, reply: PutReply, remaining_ms: int = 0, caught_up: bool = False) -> None:
-        """Route a put. One that is `caught_up` has already waited for the disk and for other replicas."""
+        """Route a put. `caught_up` is True if it has already waited for the disk and has read the other replicas."""
         if (
             self._cold_reads.is_on
             and not (remaining_ms or caught_up)

@@ -1,4 +1,4 @@
-"""Assembles the components of membership, and notifies each of them of every new ring."""
+"""Assembles the components that manage the cluster's membership, and notifies each of them of every new ring."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ class RingService(Component):
         """Give the transport the new list of members. If a cluster secret was retired, first disconnect all former
         members.
 
-        One that knows only the retired secret then cannot reconnect, and so never learns the new secret.
+        A former member that knows only the retired secret then cannot reconnect, and so never learns the new one.
         """
         before, self._secrets = self._secrets, self._view.metadata.secrets
         if any(secret not in self._secrets for secret in before):

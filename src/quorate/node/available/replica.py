@@ -43,7 +43,7 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
 _WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
 _ConflictKey = tuple[tuple[int, int], Told | PagedConflict]
-"""((the coordinator's number, the request id), the local versions that the write's coordinator had missed)."""
+"""A write's origin (coordinator, request id), and the local versions that its coordinator had missed."""
 
 
 class ExtendedReplica(Replica):

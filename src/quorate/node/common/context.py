@@ -97,7 +97,8 @@ class NodeContext:
         raise NotImplementedError
 
     def pause_leaders(self, members: list[int]) -> Awaitable[None]:
-        """Have the leaders here and on `members` finish their rounds (`node.consistent.groups.pause`)."""
+        """Wait for the replica groups' leaders on this node and on `members` to finish their rounds of consensus
+        (`node.consistent.groups.pause`)."""
         raise NotImplementedError
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[Any], None]) -> None:

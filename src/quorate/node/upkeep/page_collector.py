@@ -43,12 +43,13 @@ log: Final = logging.getLogger(__name__)
 _WRITTEN_BYTES_MIN: Final = 32 * KIB
 _BUSY_ROWS_MIN: Final = 4_096
 _BUSY_BYTES_PER_ROW: Final = 128
-"""A key that is still being written, and has over `_BUSY_ROWS_MIN` rows, may gather this much more garbage per row."""
+"""A key that is still being written, and has over `_BUSY_ROWS_MIN` rows, may accumulate this many extra bytes of
+garbage per row before it is collected."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
 _WALK_RESTS: Final = 6
-"""The walk never ends while records change, so after waiting for the disk it rests this many times longer than other
-scans.
+"""The scan of all paged keys pauses this many times longer than other scans after it has waited for the disk, because
+it runs continuously while records change.
 """
 _MARKED_AT_ONCE: Final = 16
 _LOG_WAITS_MAX: Final = 100
@@ -58,7 +59,7 @@ _LOG_WORK_MAX: Final = 32
 
 
 class PageCollector(Component):
-    """One node's garbage collector for pages. It is idle until the node has any."""
+    """One node's garbage collector for pages. It is idle until the node stores a large collection."""
 
     def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
         super().__init__(node)
@@ -143,7 +144,7 @@ class PageCollector(Component):
             await pause(self._ports, 5 * _PAUSE_MS + rest_ms)
         await self._collect(due, admitted=True)
         if due:
-            self._writes_at_walk = None  # A hint or a reader may have kept some pages.
+            self._writes_at_walk = None  # Scan again later: a hint or a reader may have kept some pages alive.
         if self._verifies and self._walk_from:
             self._schedule.advance(self._walk_from)
         elif self._verifies:
@@ -232,7 +233,7 @@ class PageCollector(Component):
             await self._restore(key, lost)
 
     async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
-        """Mark all trees noted so far. Returns False if one cannot be read, in which case nothing may be removed."""
+        """Mark the pages of all trees in `guard`. Returns False if a page is missing: nothing may be removed then."""
         opened = 0
         while guard.roots and self._is_on():
             page = guard.roots.popitem()[0]

@@ -40,7 +40,7 @@ class ScrubSchedule:
 
     def is_due(self) -> bool:
         left_ms = self.progress.due_ms - self._ports.clock.wall_ms()
-        # More than an interval is left only if the clock was set back.
+        # A pass is also due if it is more than one interval away, which means that the clock was set back.
         return bool(self.progress.position) or not 0 < left_ms <= self._ports.options.scrub_interval_ms
 
     def advance(self, position: bytes) -> None:

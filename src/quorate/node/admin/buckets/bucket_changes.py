@@ -91,7 +91,8 @@ class BucketChanges(Component):
         self._watches_switches = False
 
     def on_ring(self) -> None:
-        """Call this with each new ring. It sets a timer that ends any abandoned switch of `conflicts`."""
+        """Call this with each new ring. It sets a timer that cancels a change of `conflicts` if its proposer abandons
+        it."""
         switching = self._view.metadata.switching
         if switching and not self._watches_switches:
             self._watches_switches = True
@@ -228,8 +229,8 @@ class BucketChanges(Component):
             await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else ASK_INTERVAL_MS)
 
     def _blocking_members(self, bucket: bytes, found: Survey) -> list[int]:
-        """The unreachable members that block a change of `conflicts`. None do if the bucket is empty and is becoming a
-        DynamoDB table."""
+        """The unreachable members that block a change of `conflicts`. The list is empty for a new DynamoDB table in an
+        empty bucket."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
@@ -361,7 +362,7 @@ def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMet
 def _metadata_after_switch(
     bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata
 ) -> ClusterMetadata:
-    """The metadata that applies `changes` and ends the switch which ring version `since` began."""
+    """The metadata after the second step of a switch of `conflicts`. Ring version `since` made the first step."""
     return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
 
 

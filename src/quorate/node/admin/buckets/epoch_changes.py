@@ -214,9 +214,9 @@ def _kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) ->
 def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tuple[Sequence[int], int]]:
     """Yield (members, acknowledgements needed) for each group of members that could accept a write to these buckets.
 
-    The bucket's w is ignored, because a request may ask for a lower one. In an always-writable bucket the result is 2,
-    although one member can accept a write: a member that was cut off alone copies its writes to the bucket's new
-    contents when it reconnects, so none is lost.
+    The bucket's w is ignored, because a request may ask for a lower one. An always-writable bucket is counted as
+    needing 2, although one member can accept a write. That is safe, because a member that was cut off alone copies its
+    writes to the bucket's new contents when it reconnects, so none is lost.
     """
     for bucket in kinds:
         if bucket.serialised:

@@ -5,8 +5,8 @@ version vectors (`dynamo.versions.epochs`). So the number only grows, and two co
 two members connect, each sends a `Greeting` with the incarnations of other members that it has met. `check_greeting`
 concludes:
 
-- If the peer remembers an incarnation of this store that the store does not, or remembers one as lasting longer, the
-  store was restored from a backup.
+- If the peer remembers an incarnation that this store has forgotten, or remembers one as lasting longer than this store
+  does, this store was restored from a backup.
 - If the peer has received more frames (network messages) from this incarnation than this node has sent, the machine was
   restored from a snapshot that includes its memory.
 - If the peer was in contact with a copy of some member while that member was connected here, the peer belongs to a copy
@@ -35,8 +35,8 @@ from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 INCARNATIONS_MAX: Final = 32
 """The number of its own incarnations that a store remembers."""
 INCARNATIONS_MET_MAX: Final = 8
-"""How many incarnations of each peer a store remembers. Remembering only the latest would not do: it may be the
-restored one, and the proof of the restore is the one before it."""
+"""How many incarnations of each peer a store remembers. The latest alone is not enough: if the peer was restored, the
+evidence is an earlier incarnation that the peer has forgotten."""
 CONTACTS_MAX: Final = 64
 """The most members that a greeting describes. The receiver comes first, then those most recently in contact."""
 AGE_SLACK_MS: Final = 120_000

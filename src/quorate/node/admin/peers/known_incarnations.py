@@ -10,8 +10,8 @@ have been restored therefore:
 - reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
   reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
 - votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Members that were not
-  connected when its disk was last written may be outdated too, so with them it waits `OUTDATED_CHECKS` times as long,
-  unless all voters agree.
+  connected when its disk was last written may be outdated too. If the majority depends on them, it waits
+  `OUTDATED_CHECKS` times as long, unless all voters agree.
 
 If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
 and copies its data from the other replicas before it answers reads.
@@ -115,8 +115,8 @@ class _PeerHistory:
     received: int = 0
     """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
     met_ms: float = NEVER
-    """When this process first connected to the latest incarnation. The next two are when it last connected and
-    disconnected.
+    """When this process first connected to the latest incarnation. The next two fields are the times of the latest
+    connection and disconnection.
     """
     joined_ms: float = NEVER
     left_ms: float = NEVER
@@ -235,7 +235,7 @@ class Incarnations(Component):
             known.lasted_ms = known.lasted_until(known.left_ms)
             known.connected = False
 
-    # --- inside ---
+    # --- internals ---
 
     def _serve(self) -> None:
         """Start serving, unless this store is known to have been restored. In that case `voter_recovery` decides
@@ -264,7 +264,7 @@ class Incarnations(Component):
             self._storage.epochs.restore_floor()
 
     def _allow_votes(self) -> float | None:
-        """Let this node vote again if, in enough checks in a row, a majority knew of no later incarnation."""
+        """Let this node vote again once a majority has found no sign of a restore in several consecutive checks."""
         if not self._rings.may_be_restored:
             return None
         voters = self._rings.chain.ring.voters
@@ -347,8 +347,7 @@ class Incarnations(Component):
         return CHECK_INTERVAL_MS
 
     def _check_clocks(self) -> None:
-        """If this process was suspended or its clock has jumped, forget since when it has been in contact with each
-        peer.
+        """Forget when each peer connected, if this process was suspended or its clock has jumped.
 
         Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
         """

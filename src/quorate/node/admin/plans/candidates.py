@@ -200,5 +200,5 @@ def invalid_reason(message: Candidacy) -> str:
 
 
 def as_member(candidate: Candidacy, number: int) -> Member:
-    """Return the member that `candidate` becomes. It has described every field but the number."""
+    """Return the member that `candidate` becomes. Every field but `number` comes from its announcement."""
     return Member(number, **{name: getattr(candidate, name) for name in Member.__struct_fields__[1:]})

@@ -1,4 +1,5 @@
-"""Moves a *plan*, a staged change of the ring, through its stages. Every Paxos voter runs a driver, so any may fail.
+"""Moves a *plan*, a staged change of the ring, through its stages. Every Paxos voter runs a driver, so the plan
+survives the failure of any one.
 
 Twice a second, a voter checks whether gossip suggests that the next stage may begin (`metadata.plans.advance`). It then
 waits in proportion to its position among the voters, so that usually only one proposes; Paxos settles any race. Before
@@ -47,7 +48,7 @@ _STAGE_END_TEXTS: Final = {
     Stage.READ_OLD: "the data is copied, and reads move to the new replicas",
     Stage.READ_NEW: "the change is complete",
 }
-"""The log's text for the end of each stage."""
+"""The message that is logged when each stage ends."""
 CHECK_INTERVAL_MS: Final = 500.0
 CHECK_SOON_MS: Final = 1.0
 """The delay between a member's progress report and the next check of the plan. It lets several reports share a

@@ -280,7 +280,7 @@ class Reconfiguration(Component):
         defaults = view.bucket(DEFAULTS)
         stored = sum(placement.stores for placement in defaults.placements)
         n_after = buckets.properties(DEFAULTS).n
-        scheme = next(iter(plan.copied), 0)  # The first scheme is that of the defaults.
+        scheme = next(iter(plan.copied), 0)  # The first replica placement is that of the default bucket settings.
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         return {

@@ -57,7 +57,7 @@ RUNNING_MAX: Final = 16
 
 
 class _Tally:
-    """What a member has counted of one bucket."""
+    """A member's running counts for one bucket."""
 
     def __init__(self) -> None:
         self.partitions = self.skipped = self.records = self.size_bytes = 0
@@ -216,8 +216,8 @@ class BucketCensus(Component):
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 ttls.append(tally.ttls())
-                # A bucket that is in few partitions counts several times towards the page's limit. The other members
-                # probably report different small buckets, and all replies must fit into one page.
+                # A bucket that occupies few partitions takes several slots of the page. Other members probably report
+                # different small buckets, and all their replies together must fit into one page.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)

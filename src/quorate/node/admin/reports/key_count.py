@@ -1,6 +1,6 @@
-"""Counts keys exactly without sending them. Each partition is counted on the replica nearest to the asking node.
+"""Counts keys exactly, without transferring them. The replica nearest to the asking node counts each partition.
 
-A single replica has all keys only if it lacks no writes. So there is no count while a member bootstraps or receives
+A single replica has all keys only if it lacks no writes. So counting is refused while a member bootstraps or receives
 hints, or while partitions move. The caller then lists the keys with a quorum.
 
 A replica does not know which `conflicts=none` writes it has missed. So a majority counts those keys, and must agree.

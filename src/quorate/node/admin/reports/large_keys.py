@@ -44,7 +44,8 @@ class LargeKeys(Component):
         self._floor_bytes = 0
         self._reach: list[int] = []
         self._contents: object = None
-        """Describes the store at the last search, which is repeated only after a write, an expiry or a new ring."""
+        """A summary of the store's state at the last search. Another search is due only if this has changed, through a
+        write, an expiry or a new ring."""
         self._streamer = RangeStreamer(node.parts)
         self._task = node.ports.tasks.add("large-keys", self._search, progress=lambda: f"{self.searched:.0%} searched")
         self._search_due_ms = self._check_due_ms = 0.0

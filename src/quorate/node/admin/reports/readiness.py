@@ -21,9 +21,10 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.service import Groups
 
 MEMBER_WAIT_MS: Final = 5_000.0
-"""How long after its start, or its first link, a node waits for members that may have hints for it."""
+"""How long a node waits for members that may hold hints for it, after it starts or regains its first connection."""
 LONG_WAIT_MS: Final = 40_000.0
-"""How long a starting node waits for its votes, and for members with DNS names, which Kubernetes caches for 30 s."""
+"""How long a starting node waits until it can vote in its replica groups, and for members that have DNS names.
+Kubernetes caches those names for 30 s."""
 _CHECK_MS: Final = 500.0
 
 
@@ -44,7 +45,7 @@ class Readiness(Component):
     def on_introduced(self, member: int) -> None:
         """Record that `member` has connected, and has reported whether it has hints for this node."""
         if not any(self._peers.connected(other) for other in self._view.other_numbers if other != member):
-            # This node was alone. Its other links will probably return in a moment too.
+            # This node had no connections. The other members will probably reconnect in a moment too, so wait for them.
             self._awaited_members = dict.fromkeys(self._view.other_numbers, True)
             self._began_ms = self._ports.clock.monotonic_ms()
         self._awaited_members.pop(member, None)
@@ -89,9 +90,10 @@ class Readiness(Component):
         return LONG_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
 
     def _awaits_votes(self, waited_ms: float) -> bool:
-        """True while a starting node cannot vote. The wait is bounded if the node can serve some keys anyway."""
-        # If all nodes bootstrap, as after starting from copied directories, each needs all others until it has
-        # finished.
+        """True while a starting node cannot vote in its replica groups. If it can serve some keys anyway, it waits at
+        most `LONG_WAIT_MS`."""
+        # Also wait for the bootstrap. If all nodes bootstrap together, as after a start from copied directories, each
+        # needs all the others to stay up until it has finished.
         is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
         if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
@@ -100,8 +102,8 @@ class Readiness(Component):
 
     def _missed_writes(self) -> str:
         if not self._bootstrap.lacks_writes():
-            # Replica groups store no hints, so only a comparison finds their missed writes. A full disk cannot store
-            # those.
+            # `conflicts=none` writes leave no hints, so only a comparison with other replicas finds the missed ones. Do
+            # not wait for them if the disk is too full to store them.
             if self._was_ready or self._read_only_mode.no_growth or not self._groups.loads.is_catching_up():
                 return ""
             self._groups.loads.compare_soon()
@@ -112,7 +114,8 @@ class Readiness(Component):
 
     def _is_cut_off(self) -> bool:
         """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
-        default r. With `placement=together`, the one set of replicas counts even if this node is none of them."""
+        default r. With `placement=together`, all keys share one set of replicas, which is checked even if this node is
+        not in it."""
         if not self._peers.disconnected:
             return False
         bucket, connected = self._view.bucket(DEFAULTS), self._peers.connected

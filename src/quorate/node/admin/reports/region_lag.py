@@ -1,7 +1,7 @@
 """Reports how far other regions are behind this one.
 
 Each node reports how long its writes take to reach each other region, and the hints that it holds for nodes there. The
-delay is the time until a region confirms a write, minus the confirmation's way back (half the shortest round trip).
+delay is the time until a region confirms a write, minus the confirmation's return trip (half the shortest round trip).
 """
 
 from __future__ import annotations

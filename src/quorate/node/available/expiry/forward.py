@@ -24,7 +24,7 @@ from quorate.node.common.context import NodeContext
 
 
 class _ExpiryRepeats(RepeatPolicy):
-    """The repeat policy for a TTL change, which is never repeated. The target answers with the key's value."""
+    """The forwarding policy for a TTL change: never send it twice. The replica answers with the key's value."""
 
     def __init__(self, request: ExpiryRequest) -> None:
         super().__init__(True)
@@ -38,7 +38,7 @@ class _ExpiryRepeats(RepeatPolicy):
 def forward_expiry(
     node: NodeContext, request: ExpiryRequest, timeout_ms: int, reply: Callable[[ExpiryResult | Failure], None]
 ) -> None:
-    """Forward the change by the rules for a put of its key. No fallback can serve it."""
+    """Forward the TTL change to a replica, in the same way as a put of its key, but never to a fallback."""
     peers = node.peers
 
     def done(result: Any) -> None:

@@ -6,8 +6,8 @@ RENAME or other move of the key either copies the new TTL or has finished.
 
 A counter or collection (a key with *elements*) instead gets its TTL through a write at its coordinator.
 
-Rejected: putting the value again with another expiry, which overwrites concurrent puts; letting each replica apply the
-change, because a lagging replica would apply it to another value.
+Two alternatives would not work. Putting the value again with a new expiry would overwrite concurrent puts. If each
+replica applied the change itself, a lagging replica would apply it to an older value.
 """
 
 from __future__ import annotations
@@ -126,7 +126,8 @@ class ExpiryOperation:
         return get
 
     def _needs_replica(self, record: Record) -> bool:
-        """True if the change deletes the key, or lets a string expire, which could uncover an older one."""
+        """True if the change deletes the key, or gives a string an expiry. Fallbacks alone must not store such a
+        change, because an older value on the replicas could reappear."""
         expiry_ms = self._request.expiry_ms
         return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
 

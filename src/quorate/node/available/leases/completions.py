@@ -44,10 +44,10 @@ class Completions:
     async def read(
         self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
     ) -> list[CompletionRecord] | None:
-        """Read every record that a majority of any replica set has stored since `since_ms`.
+        """Read all completion records that were stored since `since_ms` on a majority of any replica set in `sides`.
 
-        Any of `others` may have been replicas under a ring that this node missed. Returns None if too few answer, and
-        raises `RecordsLost` if too many may have lost records.
+        `others` are further members that may have been replicas under a ring that this node missed. Returns None if too
+        few answer, and raises `RecordsLost` if too many may have lost records.
         """
         node = self._node
         groups = [(side, majority(len(side))) for side in sides]
@@ -75,7 +75,7 @@ class Completions:
     def _ask(
         self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
-        """Ask all members of the replica sets `sides`, possibly including this node, until `suffice` is True."""
+        """Ask all members of the replica sets `sides`, which may include this node, until the answers `suffice`."""
         ports, peers = self._node.ports, self._node.peers
         members = list(dict.fromkeys([one for side in sides for one in side]))
         return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)

@@ -1,12 +1,12 @@
 """Makes commands that *take* data (remove it and return it to a client) mutually exclusive across regions.
 
-Each region grants its own leases (`replica.lease_table`). So pops, GETDEL, moves and GETSET of a counter also
-acquire a `TAKE` lease in the *first region* that stores the key. A holder in another region reads a majority of the
-first region's replicas, runs the command in its own region, and replies when such a majority has the result. So each
-holder sees the writes of all earlier ones. Other writes of the key never wait for this.
+Each region grants its own leases (`replica.lease_table`). So pops, GETDEL, moves and GETSET of a counter also acquire a
+`TAKE` lease in the *first region* that stores the key. A holder in another region reads a majority of the first
+region's replicas, runs the command in its own region, and replies when a majority in the first region has stored the
+result. So each holder sees the writes of all earlier ones. Other writes of the key never wait for this.
 
-A majority in every region would let one isolated region stop the others. Forwarding the command to the first region
-would miss the client's own writes, and would not exclude appends in the client's region.
+Requiring a majority in every region would let one isolated region stop the others. A command that was forwarded to the
+first region would miss the client's own writes, and could race with appends in the client's region.
 """
 
 from __future__ import annotations
@@ -47,19 +47,20 @@ from quorate.values.requests import PutRequest
 OPEN_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
 RETRY_MS: Final = 20
-"""A lease that took longer than this to acquire is held this much longer, so that a pop that lost a race can retry
-under it."""
+"""If acquiring a lease takes this long or more, it stays open this long after a reply. A pop that lost a race can then
+retry without acquiring it again."""
 
 _BUSY: Final = Failure("overloaded", "too many pops or moves are waiting for this key; try again later", [], 100)
 
 
 def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
-    """The first region's replica sets that a write in this region does not wait for."""
+    """The first region's replica sets, except those that a write in this region waits for anyway."""
     return [side for side in placement.first_sides if side not in (placement.read_replicas, *placement.sides)]
 
 
 class FirstRegionSession:
-    """One tenure of a `TAKE` lease. It first reads the key from the first region, and finally writes it back."""
+    """The period in which this node holds a `TAKE` lease. It begins by reading the key from the first region, and ends
+    by writing the key back there."""
 
     def __init__(self, region: FirstRegion, key: bytes, hold_ms: int = HOLD_MS) -> None:
         self.lease = QuorumLease(region.grantor, key, TAKE, hold_ms, first_region_replicas)
@@ -109,7 +110,7 @@ class FirstRegionSession:
         return await lease.wait_end(self._left_ms())
 
     async def _write_back(self) -> bool:
-        """Have the first region store what a majority of this region holds, retrying if the ring changes."""
+        """Copy the key's record from a majority of this region to the first region, retrying if the ring changes."""
         ports = self._node.ports
         while (is_stored := await self._write_back_once()) is None and self._left_ms() > ASK_AGAIN_MS:
             await pause(ports, ASK_AGAIN_MS)
@@ -197,7 +198,7 @@ class FirstRegionSession:
 
 
 class FirstRegion:
-    """Runs the commands that need a lease in the first region. Those waiting for one key share a lease."""
+    """Runs the commands that need a lease in the first region. Commands that wait for the same key share one lease."""
 
     def __init__(self, grantor: Grantor, completions: Completions) -> None:
         self.grantor = grantor
@@ -211,7 +212,7 @@ class FirstRegion:
         self.add(key, WaitingRequest(self._node.parts, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
-        """Queue a request that has written nothing yet."""
+        """Queue a request for the key's lease. The request must not have written anything yet."""
         is_first = key not in self._waiting
         if not is_first and len(self._waiting[key]) >= CHANGES_WAITING_MAX:
             one.answer(self._node.load.put_failed(_BUSY))
@@ -263,7 +264,8 @@ class FirstRegion:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
     def _write(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
-        """Run the request in this region, and answer it if it has taken nothing."""
+        """Run the request in this region. If it fails or removes no data, answer it without waiting for the
+        write-back."""
 
         def on_result(result: PutResult | Failure) -> None:
             one.outcome = result

@@ -32,7 +32,7 @@ from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
 
 PREPARES_MAX: Final = 3
-"""The most prepares for one request. If its data has changed after each, it fails and takes nothing."""
+"""The most prepares for one request. If the data that it would take keeps changing, it fails and takes nothing."""
 
 _NO_ORIGIN: Final = Failure(
     "unavailable", "the client's node did not answer the key's coordinator, and nothing was removed; try again"
@@ -43,10 +43,10 @@ _Taking = tuple[tuple[Outcome, ...], Take]
 
 
 class Handover:
-    """The prepares and completion records of one write."""
+    """Sends the prepares before one write, and stores the completion records after it."""
 
     def __init__(self, leases: Leases, key: bytes, lease: QuorumLease | None) -> None:
-        """`lease` is None if the write only serves commands such as RENAME, which hold their own (`move_locks`)."""
+        """`lease` is None if the write serves only moves such as RENAME, whose leases are in `move_locks`."""
         self._leases = leases
         self._key = key
         self._lease = lease
@@ -59,7 +59,7 @@ class Handover:
         """True if a request was dropped from the write after its prepare may have been sent."""
 
     def reset(self) -> None:
-        """Forget what the requests take, because the write is computed again."""
+        """Discard the tracked removals, because the write is about to be computed again."""
         self._takings, self._takes, self._vague_requests = None, {}, []
 
     def begin(
@@ -69,7 +69,7 @@ class Handover:
         incremental: IncrementalWrite | None,
         requests: Sequence[WaitingRequest],
     ) -> None:
-        """Note the record before the requests are applied to `write`."""
+        """Start tracking which versions of `record` the requests remove. Call this before applying them to `write`."""
         self._has_left_out = self.prepares.are_for_others(requests)
         if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
             self._takings = TakeTracker(
@@ -121,7 +121,7 @@ class Handover:
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
     def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
-        """Whether the request needs a completion record: (in this region, in the first region that stores the key)."""
+        """Return two flags: whether the request needs a completion record in this region, and in the first region."""
         leases, changes = self._leases, one.request.changes
         is_move = is_of_move(changes)
         if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
@@ -145,7 +145,8 @@ class Prepares:
         self._due: dict[OriginNode, tuple[WaitingRequest, _Taking]] = {}
 
     def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
-        """True if every origin node has accepted what its request now takes. Otherwise the caller must call `send`."""
+        """True if each request's origin node has accepted a prepare for exactly the data that the request removes.
+        Otherwise the caller must call `send`."""
         for one in requests:
             origin_node = one.request.origin_node
             if origin_node is None or not _takes(one):
@@ -166,17 +167,18 @@ class Prepares:
         return bool(self._due)
 
     def are_for_others(self, requests: Sequence[WaitingRequest]) -> bool:
-        """True if an origin node may have a prepare for a request that is not among `requests`."""
+        """True if a prepare may have been sent for a request that is no longer among `requests`."""
         return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
 
     def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
-        """True if an origin node may have a prepare that differs from the outcomes of the requests in `done`."""
+        """True if a prepare may have announced data that was not delivered: its request is missing from the finished
+        requests `done`, or ended with another outcome."""
         outcomes = {one.request.origin_node: one.outcome for one in done}
         return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent.items())
 
     def send(self, timeout_ms: int, done: Callable[[Refusal | None], None]) -> None:
-        """Send the prepares that are due. `done` gets the requests that must take nothing, or None. The caller then
-        computes the others again."""
+        """Send the prepares that have not been accepted yet. `done` receives the requests that must fail, with their
+        error, or None. The caller then recomputes the write for the remaining requests."""
         peers, counts = self._node.peers, self._counts
         if spent := [one for origin_node, (one, _) in self._due.items() if counts.get(origin_node, 0) >= PREPARES_MAX]:
             self._due = {}

@@ -133,19 +133,19 @@ class InDoubtTake:
         return self._request.changes[0].action == EXCHANGE and self._attempt.has_left()
 
     def _possible_replicas(self) -> tuple[int, ...]:
-        """All nodes that have been members since the request began, if this node may have missed a change of the key's
-        replicas. Otherwise empty."""
+        """Return the nodes that may hold completion records under a ring that this node missed: all members since the
+        request began. Empty if it cannot have missed a change of replicas."""
         before, now = self._attempt.ring, self._node.view.ring
         if now.version < before.version + _TWO_PLANS_VERSIONS:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
     async def _remove(self) -> bool:
-        """Remove the data. True once a majority has seen the data's write and its removal, so that it cannot
-        reappear."""
+        """Remove the prepared data. True once a majority has both the write that added the data and its removal, so
+        that the data cannot reappear."""
         result = await self._write(self._removal)
         if isinstance(result, Failure):
-            return result.kind == "wrong type"  # A client has replaced the key.
+            return result.kind == "wrong type"  # The key now has another type, so the data is gone.
         return is_known(self._take, result.context.clock)
 
     async def _write(self, changes: tuple[Change, ...]) -> PutResult | Failure:

@@ -2,8 +2,8 @@
 
 One write of a counter or collection (`node.available.merging.operation`) serves several requests. It drops those that
 are refused here, and continues with the others. If the key is busy or its replicas are slow, every request that needs a
-lease is refused. If no majority is reachable, pops, GETDEL, moves, and edits that last-write-wins could lose are
-refused.
+lease is refused. If no majority is reachable, the write refuses pops, GETDEL, moves, and any edits that last-write-wins
+could lose.
 
 A *read-and-reset* is a GETSET of a counter. It also needs a majority. With several regions, it is dropped from the
 write, and tried again once the key's first region has granted a lease (`node.available.leases.first_region`).
@@ -70,7 +70,7 @@ def refused_resets(placement: Placement, requests: list[WaitingRequest], lacks_m
         ):
             barred.append(one)
         elif changes[0].action in (CLEAR, EXCHANGE, PATCH):
-            break  # This request replaces the value, so later ones can read only this write's own increments.
+            break  # This request replaces the value, so later GETSETs depend on no earlier write, and are safe.
     return barred
 
 
@@ -79,7 +79,7 @@ def _edits_string(first: Change) -> bool:
 
 
 def _needs_majority(request: PutRequest) -> bool:
-    """True for a pop, GETDEL or move. Also for conditionally putting a popped member back, since a stale read could
-    wrongly skip that."""
+    """True for a pop, GETDEL or move. Also true for a conditional write that puts a popped member back, because a stale
+    read could make its condition fail."""
     changes = request.changes
     return takes_data(changes) or changes[0].action == LOCK_SOURCE or (request.is_requeue and needs_lease(changes))

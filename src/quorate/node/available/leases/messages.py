@@ -55,8 +55,8 @@ class LeaseEnd(PeerMessage, frozen=True, tag=221):
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """Answers `LeaseAsk` (`OK`: granted; `NOT_READY`: granted, but `digest` is unknown) and `LeaseEnd` (`OK`: the lease
-    was held throughout)."""
+    """Answers a `LeaseAsk` or a `LeaseEnd`. For the first, `OK` means granted, and `NOT_READY` granted without a known
+    `digest`. For the second, `OK` means that the lease was held throughout."""
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""

@@ -1,22 +1,24 @@
 """Locks the keys of a move (RENAME, SMOVE) at their coordinators, in buckets that have no transactions.
 
 A move locks both keys, copies the value, removes what it has read, and releases the locks. Other moves wait meanwhile.
-At the source, so do writes that return the value, such as GETSET and SPOP, and those that the copy would miss: APPEND,
-and EXPIRE of a collection. All other writes continue. A lock also holds a lease on its key (`replica.lease_table`),
-which excludes other coordinators and changes of a string's TTL.
+Two kinds of write to the source key wait too: those that return the value (GETSET, SPOP), and those that the copy would
+miss (APPEND, or EXPIRE of a collection). All other writes continue. A lock also holds a lease on its key
+(`replica.lease_table`), which excludes other coordinators and changes of a string's TTL.
 
 The source's lock is refused without a lease. Its reply has the clock of a record that includes all earlier pops and
 moves, and the move must read at least that.
 
-A …STORE command into one of its own sources locks its key as a target (`data.types.in_place`). Its write carries the
-lock's token, and is refused if the lock has expired. The lock cannot expire while that write runs.
+A command such as SUNIONSTORE, if its destination is also a source, locks that key as a move's target
+(`data.types.in_place`). Its write carries the lock's token, and is refused if the lock has expired. The lock cannot
+expire while that write runs.
 
 Locks are kept only in memory. They prevent duplicates, and no value's survival depends on them.
 
 A request that has to wait is retried by the node that sent it. If the coordinator held it instead, the coordinator
 would seem slow, and other nodes would choose another one.
 
-Undoing the copy of a move that finds its source gone would not work: two moves could each undo the other's last copy.
+A move that finds its source gone cannot simply undo its copy: two moves could each undo the other's, and lose the
+value.
 """
 
 from __future__ import annotations
@@ -89,8 +91,8 @@ def is_lock_request(request: object) -> bool:
 def needs_one_coordinator(request: PutRequest) -> bool:
     """True if `request` must go to the key's first usable replica, even if that replica is slow.
 
-    Nodes disagree on which replica is slow, so avoiding it would give the key two coordinators. They would wait for
-    each other's leases, and a write could miss its lock.
+    Nodes disagree on which replica is slow, so avoiding slow replicas would give the key two coordinators. These would
+    wait for each other's leases, and a write could reach the coordinator that does not have its lock.
     """
     changes = request.changes
     if not changes:
@@ -312,7 +314,8 @@ class MoveLocks:
             on_acquired(None)
 
     def _grant_reply(self, key: bytes, lock: _Lock) -> PutResult | None:
-        """The reply to a lock request. None if it must first read the replicas, or wait for a running write."""
+        """The reply that grants `lock`. None if the coordinator must first read the replicas or finish a running
+        write."""
         if lock.is_source and key in self._node.queues.waiting:
             return None
         if not (lock.is_source and lock.lease.is_held):
@@ -346,7 +349,7 @@ class MoveLocks:
         except CallerError as error:
             return Failure("caller", str(error))
         except StorageError:
-            pass  # The move will read other replicas.
+            pass  # Skip the check. The move reads the key from other replicas.
         return None
 
 

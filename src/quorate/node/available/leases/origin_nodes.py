@@ -5,8 +5,8 @@ node a *prepare* with the data to be taken, and waits for the answer. If the com
 
 - The origin node has no prepare. Nothing was taken, and it refuses any prepare that arrives later. If there is time, it
   tries once more.
-- It has a prepare. It finds out whether the data is its own (`node.available.leases.in_doubt`). If it cannot, the
-  outcome is unknown, and the error carries the data (`Failure.taken`).
+- It has a prepare. It finds out whether another client has received the data (`node.available.leases.in_doubt`). If it
+  cannot, the outcome is unknown, and the error carries the data (`Failure.taken`).
 
 The origin node also refuses a prepare if its client has disconnected, so nothing is taken for a client that is known to
 be gone.
@@ -98,14 +98,15 @@ class OriginNodes:
     async def _recover(
         self, attempt: Attempt, failure: Failure, asked: PutRequest, timeout_ms: int
     ) -> PutResult | Failure:
-        """Handle a failed attempt. If its outcome is unknown, retry it, or after a prepare find out what it took."""
+        """Handle a failed attempt whose outcome may be unknown. Without a prepare, retry it. With one, find out which
+        data it removed."""
         node, prepared = self._node, attempt.prepared
         if failure.kind != "unknown" and (prepared is None or failure.code is not Code.KEEPS_CHANGING):
             return failure
         if prepared is None:
             if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
                 return Failure("unavailable", _NOT_PREPARED, failure.missing)
-            # The retry has an explicit timeout, which makes it the last.
+            # Only a request without an explicit timeout is retried, so setting one makes this the last attempt.
             return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
         node.ports.count("takes_in_doubt")
         result = await InDoubtTake(node, self._completions, attempt).resolve()

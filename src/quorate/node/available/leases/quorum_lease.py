@@ -1,4 +1,4 @@
-"""The quorum lease: `QuorumLease` acquires and ends it, and a `Grantor` on each replica grants it.
+"""A timed lock on a key, granted by a majority of its replicas. `QuorumLease` holds it, and `Grantor` grants it.
 
 APPEND, RENAME, TTL changes and *takes* (pops, GETDEL) all use this lease; `replica.lease_table` explains its
 guarantees. A take is *in doubt* if it may have removed data that its client has not received (`values.crdt.takes`).
@@ -31,7 +31,7 @@ from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
 
 HOLD_MAX_MS: Final = 5_000
 ROUND_TRIPS: Final = 4
-"""The number of round trips that a lease lasts in addition to `HOLD_MS`."""
+"""A lease lasts `HOLD_MS` plus this many round trips."""
 ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
 """How long to wait for the other replicas after one has refused the lease."""
@@ -67,7 +67,7 @@ _REFUSED: Final = int(Status.FENCED)
 
 
 Sides = Sequence[tuple[int, ...]]
-"""Replica sets that must each contribute a majority. There are two while the members change."""
+"""Replica sets that must each contribute a majority. A moving partition has two: its old and its new replicas."""
 
 
 def no_majority_to_take(
@@ -87,8 +87,7 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
 
 
 def region_replicas(placement: Placement) -> Sides:
-    """The replica sets that grant this region's leases. While replicas change within the region: the old and the
-    new."""
+    """The replica sets that grant this region's leases: one, or the old and the new one while the key is moving."""
     return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
 
 
@@ -124,7 +123,8 @@ class Grantor:
         if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _REFUSED)
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
-            return LeaseReply(number, _REFUSED)  # An old copy was restored here, so writes are refused too.
+            # This partition was restored from a backup, and refuses writes until it is cleaned.
+            return LeaseReply(number, _REFUSED)
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
         now_ms = node.ports.clock.monotonic_ms()
@@ -141,8 +141,8 @@ class Grantor:
         return LeaseReply(number, _OK, time, digest, self._needs_completions(asked, now_ms))
 
     def _needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if the outcome of an earlier pop or GETDEL may be unknown. A new or restored replica cannot tell, so
-        it assumes so.
+        """True if the outcome of an earlier pop or GETDEL may be unknown. A new or restored replica has no record of
+        earlier leases, so it answers True.
         """
         node = self.node
         self._table.suspect_all(node.bootstrap.bootstrapped_ms)
@@ -196,11 +196,11 @@ class QuorumLease:
         self._node = node = grantor.node
         self.is_held = False
         self.refusal: Failure | None = None
-        """Why the lease is not held. It is None if no majority is reachable."""
+        """The reason why the replicas did not grant the lease. None if no majority of them is reachable."""
         self.needs_completions = False
-        """True if an earlier lease may have left a take in doubt (`values.crdt.takes`)."""
+        """True if an earlier holder's pop or GETDEL may have an unknown outcome (`values.crdt.takes`)."""
         self.is_in_doubt = False
-        """True if ending this lease now may leave a take in doubt."""
+        """True while a pop or GETDEL under this lease may have removed data that its client has not received."""
         self.is_target = False
         """True if the lease is for the destination key of a command such as RENAME (`Grant.is_target`)."""
         self._key = key
@@ -213,8 +213,8 @@ class QuorumLease:
         self._is_ending = False
         self._is_invalid = False
         self._requires_lease = False
-        """True once the lease for a write with w>1 has timed out. From then on, even suspected replicas are asked,
-        until the deadline."""
+        """True once a request for the lease has timed out, in a bucket with w>1. From then on, even suspected replicas
+        are asked, until the deadline."""
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
         self._time = 0
@@ -285,7 +285,7 @@ class QuorumLease:
         self._check_majority()
 
     def _reachable(self, placement: Placement) -> list[int]:
-        """The members to ask. Suspected members are included if the write would have to go to them."""
+        """The replicas to ask for the lease. Those suspected to be down are left out, unless the write needs them."""
         peers, bucket = self._node.peers, self._node.view.bucket_of(self._key)
         sides = self._sides
         members = sides[0] if len(sides) == 1 else tuple(dict.fromkeys([one for side in sides for one in side]))
@@ -398,8 +398,8 @@ class QuorumLease:
     # Using the lease.
 
     def agreed_digest(self, r: int) -> int:
-        """The digest of this node's record if the grants show that `r` replicas hold it, else `NO_PREVIOUS`. More than
-        two grants prove nothing, because the earliest may have been given before the last write."""
+        """The digest of this node's record, if the grants show that `r` replicas hold the same record. Otherwise
+        `NO_PREVIOUS`. That is also the result with more than two grants, as the earliest may predate the last write."""
         own, granted = self._node.ports.number, self._granted_digests
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
@@ -426,12 +426,12 @@ class QuorumLease:
         """The HLC time for a conditional write (`values.plain.conditional_writes`), or 0 if the lease must be requested
         again.
 
-        If the previous lease expired, the time of the first request may be earlier than the previous holder's write.
+        If the previous holder's lease expired, that holder may have written after this lease was first requested.
         """
         return self._time if self.is_held and (self._after or not self.needs_completions) else 0
 
     def allows(self, time: int, is_conditional: bool = False) -> bool:
-        """True if the write may have this HLC time. Otherwise the lease becomes stale."""
+        """True if the lease covers a write with this HLC time. If not, the lease must be acquired again."""
         if self.is_held and time > (self._time if is_conditional else self._until):
             self._after, self._is_invalid = time, True
             return False
@@ -440,9 +440,10 @@ class QuorumLease:
     # Ending the lease.
 
     def end(self, timeout_ms: int, done: Callable[[bool], None]) -> None:
-        """End the lease after the write. `done` gets False if another node may have taken it over before."""
+        """End the lease after the write. `done` gets False if the lease may have passed to another node too early."""
         node, own = self._node, self._node.ports.number
-        # If a peer has come or gone, it may have restarted and forgotten its grant. Then only `HOLD_MS` is certain.
+        # A peer that has connected or disconnected may have restarted and forgotten its grant. The lease is then
+        # guaranteed only for `HOLD_MS`.
         certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
         if not self.is_held or self._age_ms() < certain_ms:
             self.release()

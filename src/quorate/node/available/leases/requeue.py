@@ -1,7 +1,7 @@
 """Puts popped members back if their client did not receive them. Used by a node that cannot store the key itself.
 
-That node is outside the bucket's regions, is no replica of a `strict` bucket, or has a failed disk. It must not forward
-the write: a retry could arrive after another client's pop, and so deliver a member twice.
+That node is outside the bucket's regions, is not a replica of the key in a `strict` bucket, or has a failed disk. It
+must not forward the write: a retry could arrive after another client's pop, and so deliver a member twice.
 
 Instead it builds a record in memory, under a new actor, and sends that to the replicas
 (`node.common.parts.cross_region`). Receiving the same record again has no effect, even after a pop. The record has the
@@ -41,8 +41,8 @@ class Requeuer:
         self._in_flight = 0
 
     async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
-        """Put back the members in `request.changes`, whose last entry may set the TTL. The result has no command
-        replies."""
+        """Put back the members in `request.changes`, whose last entry may set the TTL. The result carries no outcomes
+        for the individual changes."""
         changes, clock = request.changes, self._node.ports.clock
         began_ms, ttl_ms = clock.monotonic_ms(), self._node.view.bucket_of(key).ttl_ms
         if ttl_ms and not request.expiry_ms:  # Fix the expiry now, so all parts of the write share it.

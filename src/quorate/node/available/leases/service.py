@@ -1,4 +1,4 @@
-"""Assembles the parts of this folder for one node."""
+"""Assembles a node's components for leases, move locks and pops."""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ one of these steps first. After the step, the next attempt begins.
 - *Prepare*: a pop or GETDEL is stored only after the client's node has received the data
   (`node.available.leases.handover`).
 
-A request that changes nothing is answered only when W nodes hold what it has read. Otherwise it might report a member
-as gone because of a write that only one node has, and that was never acknowledged.
+A request that changes nothing is answered only when W nodes hold the record that it has read. Otherwise it might report
+a member as gone because of a write that only one node has, and that was never acknowledged.
 
 The steps are callbacks rather than a coroutine, because most writes need none and must not pay for one.
 """
@@ -123,8 +123,8 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # `completes` is true if a second round can correct this write. Even after a read it may have to, since the read
-        # may have failed.
+        # `completes` is true if a second round can correct this write for writes that it has missed. That matters even
+        # after a read, since the read may have failed.
         completes = need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
@@ -162,8 +162,8 @@ class ElementOperation(PendingWrite):
         return False
 
     def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
-        """Finish a write that changes nothing. Reply once `found` includes all acknowledged writes, and W nodes hold
-        it."""
+        """Finish a write that changes nothing. Reply only when the local record `found` includes all acknowledged
+        writes, and W nodes hold it."""
         record, marker, digest = found
         if failure := Failure("unknown", MISSED) if self._peer_records else self._read_failure:
             self._fail(failure)
@@ -196,8 +196,8 @@ class ElementOperation(PendingWrite):
             self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
     def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
-        """Have a majority store `found`, then send the popped data to the nodes that the clients are connected to. If
-        this node fails, those nodes finish the removal, which works only for data that the other replicas hold."""
+        """Replicate the local record `found` to a majority, then send the data to be popped to the clients' nodes. If
+        this node fails, those nodes finish the removal, which requires that other replicas hold the data."""
         record, marker, digest = found
         if record is None or self._replicated_digest == digest:
             self._send_prepares()
@@ -382,7 +382,8 @@ class ElementOperation(PendingWrite):
     def _after_read(self, get: GetOperation, result: GetResult | Failure) -> None:
         is_same_ring = self._node.view.version == get.version
         if isinstance(result, Failure):
-            # A strict write would end as "unknown" while replicas catch up. Refused now, it can be repeated.
+            # In a strict bucket, fail now if replicas are catching up. The client can retry a refusal, whereas going on
+            # would end in an unknown outcome.
             if result.kind != "unavailable" or self._left_ms() <= 1 or (get.bucket.strict and result.retry_after_ms):
                 self._fail(result)
             elif self._all_replicas():

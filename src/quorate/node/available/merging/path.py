@@ -102,8 +102,8 @@ class MergingPath(Path):
 
 
 class _MergingRepeats(RepeatById):
-    """The repeat policy for a pop or GETDEL. It need not wait for a stopped target, because the replicas have its
-    outcome (`in_doubt`).
+    """The forwarding policy for a pop or GETDEL. It gives up on a coordinator that has stopped responding, because this
+    node can learn the outcome from the replicas (`in_doubt`).
     """
 
     def __init__(self, put: Put, request: PutRequest, leases: Leases) -> None:

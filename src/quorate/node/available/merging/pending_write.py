@@ -1,8 +1,8 @@
 """The state of one write (*event*) of a counter or collection at its coordinator, and the computation of its record.
 
-Nothing here sends a message or waits; `node.available.merging.operation` does. A *second round* corrects a write that
-had missed others (`values.crdt.missed_writes`). A *marker* is the oldest actor that this node may reuse
-(`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a majority of its replicas grants
+Nothing here sends a message or waits; `node.available.merging.operation` does. A *second round* corrects a write whose
+coordinator had missed earlier writes (`values.crdt.missed_writes`). A *marker* is the oldest actor that this node may
+reuse (`dynamo.versions.actor`). A *lease* is a timed lock on the key, which a majority of its replicas grants
 (`node.available.leases`).
 """
 
@@ -92,8 +92,8 @@ class PendingWrite:
         """The counter GETSETs to drop from this write, because they need a majority or a cross-region lease that it
         lacks."""
         self._unwitnessed_removals: list[WaitingRequest] | None = None
-        """The removals that proceed without enough replicas. Each must find its target on this node
-        (`values.crdt.removals`).
+        """The removals that proceed although too few replicas are reachable. Each succeeds only if this node holds the
+        data to remove (`values.crdt.removals`).
         """
 
     def _merge_records(self, found: Previous, others: list[Record]) -> Previous:
@@ -146,7 +146,7 @@ class PendingWrite:
         return record, marker
 
     def _missing_targets(self) -> list[WaitingRequest]:
-        """The requests in `_unwitnessed_removals` whose target only the unreachable replicas may hold."""
+        """The `_unwitnessed_removals` that found nothing to remove here, although unreachable replicas may hold it."""
         return [
             one
             for one in self._unwitnessed_removals or ()
@@ -213,7 +213,7 @@ class PendingWrite:
         write, marker = self._begin_write((shown[0], known[1], known[2]), rules)
         first.built_on, first.sent = shown[1], shown[2]
         self._set_outcomes(first.complete(write.elements, self._changes, shown[3:], rules))
-        # Put back the whole records, which were cut to the relevant pages above. The second round may run again.
+        # Restore the whole records, which were reduced to the relevant pages above, in case this round runs again.
         first.built_on, first.sent = records[1], records[2]
         # No correction is needed. But the replies depend on the other nodes' records, so W nodes must store the merge.
         if not write.elements.changed:

@@ -1,13 +1,13 @@
 """Replicates the record of a counter or collection after a write to it.
 
 A forwarded write can save one message with an *early result*. The forwarding node is usually a replica, so its copy and
-the coordinator's satisfy w=2. The coordinator sends it the result, and then the record. If that node has missed no
-earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`. Otherwise it
-acknowledges as usual, and waits for the normal result.
+the coordinator's satisfy w=2. The coordinator sends that node the client's result, and then the record. If that node
+has missed no earlier write, it stores the record, replies to its client, and acknowledges with `Status.ANSWERED`.
+Otherwise it acknowledges as usual, and waits for the normal result.
 
-So the client may already be sending its next write. A *second round*, which corrects a write that has missed others
-(`values.crdt.missed_writes`), could overwrite that one. The coordinator therefore begins no second round until the
-forwarding node has acknowledged without `ANSWERED`.
+So the client may already be sending its next write. A *second round*, which corrects a write whose coordinator had
+missed earlier writes (`values.crdt.missed_writes`), could overwrite that next write. The coordinator therefore begins
+no second round until the forwarding node has acknowledged without `ANSWERED`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Coordinates a put of a whole value to a record that may be paged (`values.collections.puts`)."""
+"""Coordinates a put of a whole value to a key that may hold a large, paged collection (`values.collections.puts`)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from quorate.values.versions.write_rules import HEALTHY, Rules
 
 
 class PagedPuts:
-    """Runs `NodeVersions` on a small substitute for the paged record, and stores the pages of the result."""
+    """Applies a put to a small stand-in for a paged record (`NodeVersions`), and stores the pages of the result."""
 
     def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions
@@ -46,8 +46,8 @@ class PagedPuts:
         first: FirstRound | None = None,
         rules: Rules = HEALTHY,
     ) -> Coordinated:
-        """Like `NodeVersions.coordinate`; with `first`, runs `values.plain.second_round`. Also raises
-        `StorageError`."""
+        """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` has the outcome of a first round,
+        compute the second (`values.plain.second_round`). May also raise `StorageError`."""
         if first is not None:
             return self._second_round(key, found, first, last_write_wins)
         record = found[0]
@@ -100,8 +100,8 @@ class PagedPuts:
             made = make(puts.partial_record_of(record, members + sums + observed))
             return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
-        # A put records resets only for other actors' counters. So first try to write as the actor `marker`, which this
-        # node may reuse only if the put removes all of that actor's elements.
+        # A put must record a reset for each counter that another actor wrote. To need fewer resets, first try to write
+        # as this node's earlier actor, `marker`. That is allowed only if the put removes all of that actor's elements.
         trees = puts.trees_of(record)
         has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
@@ -146,7 +146,8 @@ class PagedPuts:
         )
 
     def _record_after_reset(self, pages: PageSet, record: Record, reset: Record) -> Record:
-        """`record` without the members that a merge with `reset` would remove, and with the `reset_trees` of both."""
+        """Return `record` without the members that a merge with `reset` would remove. The result keeps the counter
+        resets (`reset_trees`) of both records."""
         merged = self._store.synced(pages.key, record, reset)
         members = puts.trees_of(_with_pages(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)

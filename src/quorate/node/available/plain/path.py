@@ -36,7 +36,8 @@ from quorate.values.requests import PutRequest
 
 
 class PlainPath(Path):
-    """Adds the detection of retries and `second_round`. Every put here is a `PlainPut`."""
+    """Extends the paper's coordinator to detect retried puts, and to replace versions that a put has missed
+    (`second_round`). Every put here is a `PlainPut`."""
 
     def __init__(self, operations: Operations, admission: Admission, requeuer: Requeuer) -> None:
         super().__init__(operations, admission)
@@ -124,7 +125,8 @@ class PlainPath(Path):
         return made
 
     def _must_hide_older(self, put: Put) -> bool:
-        """True if `put` is meant to replace all values, but this node may lack them and the bucket keeps siblings."""
+        """True if `put` must hide older siblings explicitly: it replaces all values in a bucket that keeps siblings,
+        but this node may not hold them all."""
         if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
             return False
         return put.request.context is None and not put.bucket.shows_one
@@ -147,7 +149,8 @@ class PlainPath(Path):
         select(self.node, error, ends_ms, again)
 
     def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
-        """Replicate as the paper does, unless the put needs more than any w acknowledgements."""
+        """Replicate the new record. The paper's put does that, unless specific replicas must acknowledge it, this node
+        may lack writes, or the put replaces a collection. Then a `ReplacingPut` does."""
         node, request, placement, key = self.node, put.request, put.placement, put.key
         result, body, marker, previous_digest, replaces_all = made
         if replaces_all:

@@ -42,7 +42,8 @@ def witnesses_for(
 
 
 def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: Placement) -> bool:
-    """True if a write needs these `witnesses`, and this node is not a replica or reaches too few others."""
+    """True if this node cannot get the write onto the replicas that `witnesses` requires: it is not a replica itself,
+    or can reach too few of the others."""
     return witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node))
 
 
@@ -79,9 +80,9 @@ class ExtendedPut(PutOperation):
         self.uncertain_copies = 0
         """How many nodes acknowledged the put while bootstrapping. They may lack versions that it has to replace."""
         self._uncertain_peers = 0
-        """The part of `uncertain_copies` that other nodes have reported in this attempt."""
+        """How many of the `uncertain_copies` are on other nodes, and were reported in this attempt."""
         self._is_paused = False
-        """True while the put waits for replicas to catch up. It is then sent again, and they report what they got."""
+        """True while the put waits for replicas to catch up. It is then resent, so they can report any conflicts."""
         self.witnesses: Witnesses | None = None
         self.element_coordinator = 0
         """If the put replaces a collection, the replica that coordinates that collection's writes. The reply waits for
@@ -198,7 +199,7 @@ class ExtendedPut(PutOperation):
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         successor = type(self)(self.node, record, plan, w, timeout_ms, self.result, self.reply)
         successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
-        if self._is_paused:  # The peers report anew.
+        if self._is_paused:  # Count only this node: the peers will report again whether they are bootstrapping.
             successor.uncertain_copies = int(self.uncertain_copies > self._uncertain_peers and self._may_miss(record))
         if self.witnesses is not None:
             successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
@@ -206,7 +207,7 @@ class ExtendedPut(PutOperation):
         return successor
 
     def _may_miss(self, record: NewRecord) -> bool:
-        """True unless this node has caught up, and has received nothing that `record` does not replace."""
+        """True if this node may still lack writes of the key, or now stores something other than `record`."""
         try:
             stored = self.node.storage.records.read(self.key)
         except StorageError:

@@ -95,8 +95,8 @@ class ReplacingPut(ExtendedPut):
 
 
 def merge_reports(sent: Record, reports: list[Context]) -> Context:
-    """Merge the replicas' reports of missed versions. If any report lists this put's id in `ended`, the result does
-    too, even though that list is capped, because this cancels the second round."""
+    """Merge the replicas' reports of missed versions. The merged `ended` list is capped, but it always keeps this put's
+    id if any report has it, because that id cancels the second round."""
     reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation
     if operation not in reported.ended and any(operation in report.ended for report in reports):
         return replace(reported, ended=(operation, *reported.ended))

@@ -1,5 +1,5 @@
-"""Rewrites a put of a whole value if its key holds a collection, its bucket's `conflicts` is changing, or it has a TTL
-and reaches no replica."""
+"""Rewrites a put of a whole value in three special cases: its key holds a collection, its bucket's `conflicts` mode is
+changing, or it has a TTL and reaches no replica."""
 
 from __future__ import annotations
 
@@ -36,15 +36,17 @@ def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
 
 
 def hiding_older(body: bytes) -> bytes:
-    """Mark the only value in the record `body`, so that its expiry uncovers no value that unreachable replicas hold."""
+    """Mark the single value in the record `body` as hiding all older ones. Otherwise older values on unreachable
+    replicas would reappear when it expires."""
     record = decode_record(body)
     siblings = [replace(one, deleted=HIDES_OLDER) for one in record.siblings]
     return encode_record(replace(record, siblings=siblings)) if len(siblings) == 1 else body
 
 
 def convert_record(body: bytes, now_ms: int) -> bytes:
-    """Convert a put's record for the bucket's new `conflicts`; the background conversion may be past this key already.
-    Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all replicas."""
+    """Convert a put's record for the bucket's new `conflicts`; the background conversion may have passed this key
+    already. Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all
+    replicas."""
     record = converted_record(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)

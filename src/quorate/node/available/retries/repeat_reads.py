@@ -4,8 +4,8 @@
 for all counter totals (`values.crdt.sums`), or if it must keep expired members of a collection (`values.plain.unread`).
 
 A replica's record then shows whether a newer write has replaced the put's first attempt. But a fallback holds only
-hints, and a `values.plain.second_round` involves other nodes' versions. There `check_not_replaced` asks all members
-(`replica.retries.deduplication`).
+hints, and a `values.plain.second_round` involves other nodes' versions. In those two cases, `check_not_replaced` asks
+all members (`replica.retries.deduplication`).
 """
 
 from __future__ import annotations
@@ -120,8 +120,8 @@ async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _
 def question_before(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
-    """The question to ask the members before writing `request`, or None if there is no need. For a second round,
-    `first` is the put's first round."""
+    """Build the question that asks the members whether an earlier attempt at `request` was replaced. None if there is
+    no need to ask. Before a second round, `first` is the outcome of the first."""
     if first is None and (placement.coordinates or not is_repeat(request)):
         return None
     storage = node.storage

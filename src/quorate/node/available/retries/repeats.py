@@ -1,4 +1,4 @@
-"""Judges retried puts and deletes in always-writable buckets: they are applied only if no earlier attempt was.
+"""Decides whether to apply a retried put or delete in an always-writable bucket: only if no earlier attempt was.
 
 `replica.retries.recent_operations` can prove that only for this node's record, so the coordinator first merges the
 other replicas' records, from every region. If it cannot reach enough of them, the outcome is unknown. The exception is
@@ -64,7 +64,7 @@ def is_repeat(request: PutRequest) -> bool:
 def earlier_outcome(
     node: NodeContext, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
-    """The outcome of `request` if it was done before, or may have been. None if the put can go ahead."""
+    """The result to return if an earlier attempt at `request` was applied, or may have been. None to apply it now."""
     record, recent = found[0], node.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:

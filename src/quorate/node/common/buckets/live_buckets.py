@@ -9,7 +9,7 @@ The steps of a transaction stay in the epoch where it began, so that its provisi
 A write waits while its bucket is *closed*, that is, while its entry is being removed from the ring
 (`node.upkeep.buckets.vacant_buckets`).
 
-The coordinator calls this only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
+The coordinator uses this module only for a read-only bucket, or in a cluster that has deleted or replaced a bucket.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class LiveBuckets(Component):
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with
-        `RETIRED`. This wraps their reply callbacks, so that those that had no effect restart in the live epoch."""
+        `RETIRED`. This wraps their reply callbacks, so that requests that had no effect restart in the live epoch."""
         if not self._view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return False
         ended = [one for one in waiting if _needs_live(one.request)]

@@ -25,7 +25,7 @@ from quorate.replica.tombstones.stamps import time_of
 
 
 class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The state of its store that a node sends to a newly connected peer. New fields go at the end, with defaults."""
+    """What a node reports about its store to a newly connected peer. New fields go at the end, with defaults."""
 
     empty: bool
     """True if the store holds no record and no hint."""

@@ -1,7 +1,7 @@
 """Prepares a slow write in short steps, while other writes to its key wait.
 
-The write changes many members (`values.collections.long_writes`), or must filter the collection
-(`values.pages.selections`).
+A write is slow if it changes many members of a collection (`values.collections.long_writes`), or must filter the whole
+collection (`values.pages.selections`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from quorate.values.pages.selections import BEING_SELECTED, LongSelection
 from quorate.values.versions.write_rules import Rules
 
 PRECOMPUTATIONS_MAX: Final = 8
-"""How often one write is precomputed while its record keeps changing. After that, it runs in one long step."""
+"""The most attempts to precompute a write whose record keeps changing. After that, it runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
 """Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
 early."""
@@ -45,9 +45,10 @@ def precompute(
     one: WaitingRequest | None,
     then: _Then,
 ) -> None:
-    """Compute `incremental` in steps, put it into `pages`, and call `then`. After a failure, nothing has been written.
+    """Compute the write `incremental` in short steps, attach the result to `pages`, and call `then`. After a failure,
+    nothing has been written.
 
-    The timeout of the request `one` applies. With None, there is no timeout.
+    `one` is the request whose timeout applies, or None for no timeout.
     """
 
     async def guarded() -> Failure | LongSelection | None:
@@ -70,7 +71,7 @@ def precompute(
         else:
             then(result)
 
-    # A step cannot be repeated, so it cannot be interrupted to wait for a page.
+    # Let the steps read pages straight from disk: waiting for a page would restart a step, which is not repeatable.
     pages.incremental = pages.is_cold = None
     run(guarded(), end)
 
@@ -96,7 +97,8 @@ async def _precompute(
 
 
 def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
-    """Wait for the filtered collection `wanted`, but leave half the time until `ends_ms` for the write itself."""
+    """Filter a large collection in the background, as `wanted` describes, and call `then`. Give up after half the time
+    until `ends_ms`, to leave the rest for the write itself."""
     waiting = [then]
 
     def end(failure: Failure | None) -> None:

@@ -1,4 +1,5 @@
-"""Moves the pages of large collections between nodes. Other messages carry only the small record with their roots.
+"""Moves the pages of large collections between nodes. Other messages carry only the key's small record, which names the
+root pages.
 
 A writer sends its new pages ahead of the record, so the receiver usually has them all. Otherwise the message with the
 record waits while the receiver fetches the missing pages, or prepares a long merge. To the other protocols, this looks
@@ -46,9 +47,10 @@ _PAGES_REMOVED: Final = Failure(
     "unavailable", "no replica sent the missing part of the collection, which may have changed in the meantime"
 )
 _MISSES_BEFORE_PREFETCH: Final = 3
-"""Once a read has found pages missing this many times, it also prefetches others, twice as many each time."""
+"""After a read has hit a missing page this many times, it starts to prefetch pages, twice as many with each miss."""
 _DISK_MISSES_BEFORE_PREFETCH: Final = 16
-"""The same limit for cold pages. An ordinary command finds one on each level of each of its trees."""
+"""The same threshold for pages that are on disk but not in memory. It is higher, because an ordinary command misses
+once on each level of each tree."""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
@@ -134,7 +136,8 @@ class PageTransfer(Component):
         self.supply(missing, member, done)
 
     def supply(self, missing: PagesMissing, member: int, done: Callable[[bool], None]) -> None:
-        """Fetch the pages, or prepare the merge, that an operation was `missing`. Then call `done(succeeded)`."""
+        """Fetch the pages, or prepare the long merge, that the exception `missing` asks for. Then call
+        `done(succeeded)`."""
         merged = missing.record if isinstance(missing, LongMerge) else None
         self.fetch(missing.pages.key, missing.ids, member, done, merged)
 
@@ -146,7 +149,7 @@ class PageTransfer(Component):
         done: Callable[[bool], None],
         merged: Record | None = None,
     ) -> None:
-        """Fetch and store the trees `roots`. A key's fetches run in sequence, as they need nearly the same pages."""
+        """Fetch and store the page trees under `roots`. A key's fetches run in turn, as they need similar pages."""
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((roots, member, done, merged))
@@ -171,7 +174,8 @@ class PageTransfer(Component):
             if not has_more:
                 del self._waiting[key]
             try:
-                done(fetched)  # Before the next fetch, whose merge could make this message wait again.
+                # Call `done` first: the next fetch may change the record, and make the waiting message wait again.
+                done(fetched)
             finally:
                 if has_more:
                     self._ports.scheduler.call_soon(lambda: self._begin(key))
@@ -235,7 +239,7 @@ class PageTransfer(Component):
         timeout_ms: int,
         ends: bool = False,
     ) -> dict[bytes, bytes]:
-        """Download some of the pages `ids` from the first source that has any, and try that one first next time."""
+        """Download some of the pages `ids` from the first of `sources` that has any, and move it to the front."""
         asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
         for member in list(sources):
             reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)
@@ -258,9 +262,7 @@ class PageTransfer(Component):
             self._store.select(missing, reply)
 
     async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
-        """Load the pages `ids` into memory. True if this node stores their tree, so that they were only cold, not
-        missing.
-        """
+        """Load the pages `ids` from disk. Returns True if this node stores their tree, so no peer need be asked."""
         try:
             wanted = [*ids, *_neighbour_pages(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
             await Wait[bool](partial(self._storage.cold_pages.warm, pages, wanted))
@@ -295,7 +297,8 @@ class PageTransfer(Component):
 
 
 def _neighbour_pages(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:
-    """Further missing pages to prefetch. A Lua script restarts at each missing page, so single fetches are slow."""
+    """Choose more missing pages to prefetch, once a read has missed more than `patience` times. A Lua script restarts
+    at each missing page, so fetching pages singly is slow."""
     if pages.misses <= patience:
         return []
     most = 2 << min(pages.misses - patience, _PREFETCHED_DOUBLINGS_MAX)

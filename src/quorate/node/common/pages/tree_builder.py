@@ -25,7 +25,7 @@ from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
 
 _OFFER_TIMEOUT_MS: Final = PAGES_KEPT_MS // 2
-"""A replica's fetch of offered pages must end well before garbage collection can remove them here."""
+"""How long a replica may take to fetch offered pages. It must finish well before this node garbage-collects them."""
 
 
 class TreeBuilder:

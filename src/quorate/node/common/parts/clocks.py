@@ -1,8 +1,8 @@
 """Compares this node's wall clock with those of its peers, and stops serving while it is wrong.
 
 A wrong clock expires values early or late, so a lock can get a second holder. Peers send their time when they connect,
-and with each round of gossip. Each peer's time is stored relative to this node's monotonic clock, so a jump of this
-node's wall clock shows at the next check.
+and with each round of gossip. Each peer's time is stored relative to this node's monotonic clock, so the next check
+detects a jump of this node's wall clock.
 
 A clock is wrong if a majority of the hosts agree with each other and not with it. Where no majority agrees, as between
 two hosts, the nodes only report the difference. If all clocks jump together, as when a laptop wakes, each node stops

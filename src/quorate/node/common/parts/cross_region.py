@@ -71,7 +71,7 @@ class _Copy:
         flags: int,
         done: Done | None,
     ) -> None:
-        """`replica` is the first of the region's `write_replicas` to ask."""
+        """`write_replicas` are the key's replicas in the target region, and `replica` is the one to ask first."""
         self._far = far
         self.replica, self.write_replicas = replica, write_replicas
         self._other_replicas = [other for other in write_replicas if other != replica]
@@ -134,7 +134,7 @@ class CrossRegionReplication:
         self._storage = storage
         self.in_flight_bytes = 0
         self.delays_ms: dict[int, float] = {}
-        """Member of another region → a moving average of how long it takes to acknowledge a write for its region."""
+        """For each member of another region, a moving average of how long it takes to acknowledge a write."""
 
     # --- to other regions ---
 
@@ -250,7 +250,7 @@ def _is_stored(found: Answers) -> bool:
 
 
 class _RelayedWrite:
-    """A record of another region, on its way to the replicas of this one."""
+    """A record received from another region, which this node is passing on to its own region's replicas."""
 
     __slots__ = ("_awaited", "_committed", "_far", "_holders", "_origin", "_required_acks", "flags", "id", "message")
 
@@ -272,8 +272,8 @@ class _RelayedWrite:
         if message.flags & FLAG_MAJORITY:
             needed = tuple([majority(len(side)) for side in sides])
         self._required_acks = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
-        """(replicas, acknowledgements needed from them). A moving partition has two pairs: its old and its new
-        replicas."""
+        """Pairs of (replicas, acknowledgements needed from them). A moving partition has one pair for its old replicas
+        and one for its new."""
         self._committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
 

@@ -1,6 +1,6 @@
 """Serialises a key's writes at its coordinator, for counters, collections and `conflicts=none` buckets.
 
-At most one operation runs for a key. Requests that arrive during it wait, and the next one serves them together.
+At most one operation runs for a key. Requests that arrive during it wait, and the next operation serves them together.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ class WaitingRequest:
         self.outcome: Any = ()
         self.begun = False
         self.waits = 0
-        """How often a program has had to wait for its keys (`node.consistent.groups.programs`)."""
+        """How many times this request, a multi-key *program*, has waited for its keys
+        (`node.consistent.groups.programs`)."""
         self.waits_until_ms = 0.0
-        """When a pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""
+        """The time at which a blocking pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""
         self.has_first_region_lease = False
         """True if this node holds the key's cross-region lease for this request
         (`node.available.leases.first_region`)."""

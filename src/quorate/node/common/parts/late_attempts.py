@@ -1,9 +1,9 @@
-"""Finds out whether a late *attempt* at a write, such as a retry, had already been replaced when it arrived.
+"""Detects a late *attempt* at a write, such as a retry, that arrives after a newer write has replaced the original.
 
-Any member may have stored the write that replaced it, as a replica or a fallback. It then has a *deduplication entry*
-that says so (`replica.retries.deduplication`). A request asks the reachable members for their entries before it uses
-the attempt. A background task keeps asking until all members have answered. Entries stay for `EXPIRED_KEPT_MS`, and
-then until all members have twice reported that they hold no undelivered attempt.
+Any member may have stored the newer write, as a replica or a fallback. That member then has a *deduplication entry*
+with the id of the replaced write (`replica.retries.deduplication`). A request asks the reachable members for their
+entries before it uses the attempt. A background task keeps asking until all members have answered. Entries stay for
+`EXPIRED_KEPT_MS`, and then until all members have twice reported that they hold no undelivered attempt.
 """
 
 from __future__ import annotations
@@ -102,8 +102,8 @@ class LateAttempts:
     def must_ask(self, key: bytes, record: Record) -> bool:
         """True if a request must call `ask` before it uses `record`, because a sibling may be a replaced attempt.
 
-        Siblings that `values.plain.second_round` wrote are common on busy keys. They need `ask` only after contact with
-        a member was lost, because nothing else can make them late.
+        A put's second round (`values.plain.second_round`) also counts as an attempt, and is common on busy keys. It
+        needs `ask` only after contact with a member was lost, because nothing else can make it arrive late.
         """
         attempts = attempts_in_doubt(record)
         if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_partitioned()):
@@ -134,8 +134,8 @@ class LateAttempts:
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
-        """Ask the members about `record`. Returns it with its replaced attempts hidden, and True if no further answer
-        can change that. Raises `StorageError`."""
+        """Ask the members about `record`. Returns the record with its replaced attempts hidden, and whether that result
+        is final. Raises `StorageError`."""
         question = question_about(key, record)
         if not question.operations:
             return record, True
@@ -183,7 +183,7 @@ class LateAttempts:
         self._skipped_passes += 1
         if self._has_new_keys or not missing or missing != self._missing_at_pass or self._skipped_passes > _IDLE_PASSES:
             self._has_new_keys = False
-            self._missing_at_pass = []  # If the pass fails, its retry is not skipped.
+            self._missing_at_pass = []  # Cleared first, so that a failed pass is retried, not skipped.
             await self._settle_pass()
             self._missing_at_pass, self._skipped_passes = missing, 0
         return _PASS_INTERVAL_MS if (self._has_new_keys or self._lacks_answers) and self._may_write() else None
@@ -242,7 +242,7 @@ class LateAttempts:
         return len(replies) == len(members) and all(reply.status == Status.OK for reply in replies.values())
 
     def _has_backlog(self) -> bool:
-        """True if this node may hold an attempt that has not yet been merged with the writes that replaced it."""
+        """True if this node may still hold an undelivered attempt at a write, for example in a hint."""
         old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
         has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
         return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_partitioned()

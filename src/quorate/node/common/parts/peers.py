@@ -39,8 +39,8 @@ class NodePeers(Peers):
         self.contact_changed_ms = ports.clock.wall_ms()
         """When (Unix ms) this node last started, stalled, or gained or lost a peer. It may have missed writes then."""
         self.steady_since = 0
-        """The HLC time of this node's first write to a collection since `contact_changed_ms`, or 0 if there was
-        none."""
+        """The hybrid logical clock (HLC) time of this node's first write to a collection since `contact_changed_ms`, or
+        0 if there was none."""
 
     def apart_since_ms(self, members: tuple[int, ...], after_ms: int) -> int:
         """Return the Unix time since which other nodes may hold writes that this node has not seen, or 0 if they hold

@@ -43,9 +43,10 @@ class Admission:
         self._lone_writes: Final = lone_writes
 
     def admit(self, put: Put, refusal: Failure | None, has_caught_up: bool) -> bool:
-        """Return True if `put` proceeds now. Otherwise it has its reply, or will be routed again later.
+        """Return True if `put` may proceed now. Otherwise it has been answered, or will be routed again later.
 
-        `refusal` is the result of the coordinator's own checks. The wrong kind of bucket takes precedence over it.
+        `refusal` is the failure, if any, from the coordinator's own checks. It is replaced by a more specific one if
+        `put` needs `conflicts=none` and the bucket is always writable.
         """
         node, request, bucket = self.node, request_of(put), put.bucket
         if node.view.serves and not bucket.serialised:

@@ -1,4 +1,4 @@
-"""What a full node adds to forwarding: repeats of puts that have an operation id, and early results."""
+"""Extends the paper's forwarding: a put with an operation id may be sent again, and a result may be sent early."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from quorate.values.requests import FIRST_ATTEMPT, ForwardPut, PutRequest
 
 
 class RepeatById(RepeatPolicy):
-    """Repeats a put that has an operation id, by which coordinators recognise it: at the next replica, and finally on
-    this node."""
+    """Retries a forwarded put at the next replica, and finally on this node. The put must have an operation id, by
+    which coordinators recognise a duplicate."""
 
     def __init__(self, put: Put, request: PutRequest) -> None:
         super().__init__(True)

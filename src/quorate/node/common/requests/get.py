@@ -1,4 +1,4 @@
-"""The get of a full node. It also understands collections, TTLs and retried writes."""
+"""Extends the paper's get with collections, TTLs and the detection of retried writes."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class ExtendedGet(GetOperation):
         try:
             shown = storage.deduplication.hide_stale_retries(self.key, record, bucket.last_write_wins)
         except StorageError:
-            return record  # `_checks_retries` can still ask the other members.
+            return record  # The local entries are unreadable, but `_checks_retries` can still ask the other members.
         if shown is not record:
             self.merged = encode_record(shown)
             self.digest = digest_of(self.key, self.merged)
@@ -108,7 +108,8 @@ class ExtendedGet(GetOperation):
         if is_new and late_attempts.must_ask(self.key, record):
             self._checked_digest, self._is_checking = self.digest, True
             question, left_ms = question_about(self.key, record), self._remaining_ms()
-            scheduler = self.node.ports.scheduler  # Defer it, or it could finish before this get waits.
+            # Defer the question, or it could be answered before this get starts to wait for it.
+            scheduler = self.node.ports.scheduler
             scheduler.call_soon(lambda: run(late_attempts.ask(question, left_ms), self._on_retries_checked))
         return self._is_checking
 

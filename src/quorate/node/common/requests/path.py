@@ -19,7 +19,7 @@ from quorate.values.transactions.protocol import is_ordinary
 
 
 class Path(Coordinator):
-    """Extends the paper's coordinator with nearly full disks and regions."""
+    """Extends the paper's coordinator to handle several regions, and a disk that is nearly full."""
 
     def __init__(self, operations: Operations, admission: Admission) -> None:
         super().__init__(operations)
@@ -80,8 +80,8 @@ class Path(Coordinator):
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
         """Read the local record. The result includes the version-vector actor to reuse, or 0 for a new one.
 
-        A node that is cut off from its peers reuses no actor below `first_actor`. It can then recognise these writes
-        later, if the bucket was deleted meanwhile (`replica.lone_spans`).
+        While this node is cut off from its peers, it writes only under new actors, from `first_actor` up. If the bucket
+        was deleted in that time, the actors identify the writes to rescue (`replica.lone_spans`).
         """
         found, first_actor = super().local_record(key, placement, plan), self.node.storage.first_actor
         return (found[0], 0, found[2]) if first_actor and found[1] < first_actor else found

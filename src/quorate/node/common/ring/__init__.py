@@ -1,1 +1,1 @@
-"""Runs the ring's Paxos (`metadata.paxos`) between nodes. Any feature changes the metadata through `decisions`."""
+"""Runs the Paxos protocol that decides each new ring (`metadata.paxos`). All metadata changes use `decisions`."""

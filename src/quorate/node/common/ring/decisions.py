@@ -106,7 +106,7 @@ class RingDecisions(Component):
     def decide(self, change: Change, done: Decided, awaits_vote: bool = False) -> None:
         """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`.
 
-        After a reboot, the change fails until this node has its vote again, unless it `awaits_vote`.
+        A rebooted node cannot vote for a while. The change then fails, or with `awaits_vote` waits until it can.
         """
         if len(self._waiting) >= WAITING_MAX:
             done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
@@ -356,7 +356,8 @@ class RingDecisions(Component):
         return Failure("unavailable", f"nothing was changed: {text}")
 
     def _if_no_node_votes(self) -> str:
-        """Return more advice for a rebooted node below level 11, where it may wait for an absent voter forever."""
+        """Return extra advice for the error message if this node has rebooted and a voter is down. Below feature level
+        11, the node may never vote again without that voter."""
         away = self._peers.names([number for number in self._chain.ring.voters if number in self._peers.disconnected])
         if not away or not self._chain.may_be_restored or self._view.level >= LEVEL_0_12:
             return ""
@@ -388,14 +389,15 @@ class RingDecisions(Component):
             if isinstance(answer, Refusal) and answer.ring is not None:
                 answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
             elif isinstance(answer, Refusal) and answer.reason == Reason.ABSTAINS and self._votes_soon():
-                answer = replace(answer, reason=Reason.OUTBID)  # The proposer must retry, not report a lost store.
+                # This node will vote again soon, so make the proposer retry instead of reporting a lost disk.
+                answer = replace(answer, reason=Reason.OUTBID)
             self._ports.transport.send(member, answer)
 
         chain = self._chain
         held = chain.on_prepare(member, message) if isinstance(message, Prepare) else chain.on_accept(member, message)
         self._rings.make_durable(held, reply)
 
-    # --- what others have left unfinished ---
+    # --- finishing the proposals of failed proposers ---
 
     def _tick(self) -> float:
         self._finish_undecided_ring()

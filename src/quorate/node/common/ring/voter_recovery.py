@@ -1,4 +1,4 @@
-"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters (the rules: `recovery`).
+"""Lets a node that has lost its disk vote on ring changes again, by asking the other voters. `recovery` has the rules.
 
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
@@ -36,13 +36,13 @@ WARN_AFTER_MS: Final = 1_000.0
 
 
 class VoterRecovery(Component):
-    """Asks recovery questions while this node has lost its votes, and answers those of other nodes."""
+    """Asks the other voters for their Paxos state after this node has lost its own, and answers such requests."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._round: RecoveryRound | None = None
         self._rounds: dict[int, RecoveryRound] = {}
-        """The most recent rounds, by nonce."""
+        """The most recent rounds of questions to the other voters, by each round's nonce."""
         self._began_ms = 0.0
         self._is_asking = False
         self._has_warned = False

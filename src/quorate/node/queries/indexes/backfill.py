@@ -86,7 +86,7 @@ class Backfill(Component):
     def _advance(self, build: Build) -> None:
         batch: list[WriteOperation] = []
         position, size_bytes, time = DONE, 0, Slice(self._ports.engine)
-        # Keys before the next indexed one have no entries to replace, which saves a read for each.
+        # Find the next key that is already indexed. Earlier keys have no entries to replace, which saves a read each.
         indexed = self._first_row(build.row_of(build.position)) or prefix_end(ROWS)
         for count, (key, stored) in enumerate(self._walk(build)):
             is_late = count > 0 and time.ends_before_row()
@@ -114,7 +114,7 @@ class Backfill(Component):
                     yield from self._ports.engine.scan(Space.DATA, begin, end)
 
     async def _remove_abandoned(self) -> bool:
-        """Delete the rows of dropped indexes, until `wake` is called. Returns False if the node must not write."""
+        """Delete the rows of dropped indexes, stopping early if `wake` is called. False if the node must not write."""
         start = ROWS
         while not self._needs_another_round and (row := self._first_row(start)):
             prefix = row[: len(ROWS) + BUILD_BYTES]

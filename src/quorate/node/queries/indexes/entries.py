@@ -164,7 +164,7 @@ class IndexEntries:
     def changes(
         self, builds: Sequence[Build], key: bytes, stored: bytes | None, is_new: bool = False
     ) -> list[WriteOperation]:
-        """The writes that bring the rows of `key` up to date with the `stored` record. If `is_new`, it has none."""
+        """The writes that update the index rows of `key` for its `stored` record. `is_new`: the key has no rows yet."""
         body, batch = self._body(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
         record = None if body is None else self._record(body)
@@ -237,7 +237,7 @@ class IndexEntries:
         for name in dict.fromkeys([name for _, name in entries]):
             key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
             if self._storage.cold_reads.cold_for([key], True):
-                continue  # The query reads the key, so a later one finds it warm.
+                continue  # Do not wait for the disk. This query loads the key, so the next query can check it.
             body = self._body(key, self._engine.get(Space.DATA, key))
             record = None if body is None or pending_in(body) is not None else self._record(body)
             if record is not None and not got(record, 0, now_ms).found:
@@ -292,7 +292,7 @@ class IndexEntries:
 
 
 class Removals:
-    """The latest removed rows of all of a node's indexes."""
+    """Remembers the index rows that this node has removed recently, across all its indexes."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

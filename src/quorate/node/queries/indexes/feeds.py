@@ -3,8 +3,9 @@
 Every reachable member is asked, even in other regions. Each returns all its entries, even for partitions that it is
 still receiving. So a cursor means the same at every node and under every ring.
 
-Each request also leaves a watch at the member, which sends one `FeedChanged` when its list next grows. That wakes all
-readers of the asking node. Watches live only in memory, so readers never wait longer than `WAIT_MS_MAX`.
+Each request also leaves a watch at the member, which sends one `FeedChanged` when its list next grows. That message
+wakes all readers of the feed on the asking node. Watches live only in memory, so readers never wait longer than
+`WAIT_MS_MAX`.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ class Lookup(Component):
                 )
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
-                # Members that catch up cannot join a page that has begun, so waiting for them is useless.
+                # A page that has begun keeps its set of members. So do not suggest a retry once others have caught up.
                 return replace(failure, retry_after_ms=0) if request.members else failure
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")

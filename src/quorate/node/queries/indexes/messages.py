@@ -32,7 +32,7 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
     span: IndexRange
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
     removed_ms: Count = 0
-    """Also list the entries removed up to this long ago (`entries`)."""
+    """The reply also lists the entries that were removed within this many milliseconds (`entries`)."""
 
     replies = (IndexReply,)
 

@@ -1,7 +1,7 @@
 """Lets a scan jump over deleted keys, such as those at the head of a queue.
 
-Tombstones are kept for a day. So a replica remembers each *run* of dead records that a scan has crossed, until a key
-in its range is written. The runs live only in memory.
+Tombstones are kept for a day. So a replica remembers each *run* of consecutive *dead* (deleted or expired) records that
+a scan has crossed, until a key in its range is written. The runs live only in memory.
 
 In a `conflicts=none` bucket, a delete counts only if a majority has it. A replica therefore reports the XOR of the
 digests that it has left out, and the coordinator compares those (`listing`).
@@ -18,7 +18,7 @@ from quorate.base.limits import MIB
 from quorate.storage.commit_queue import CommitQueue
 
 RUN_RECORDS: Final = 128
-"""The most records in one run. A write into a run makes the next scan read that many again."""
+"""The most records in one run. A write to any key in a run makes the next scan reread the whole run."""
 KEPT_BYTES_MAX: Final = 8 * MIB
 _RUN_BYTES: Final = 300
 """Estimated memory of a run, in addition to the length of its keys."""
@@ -26,7 +26,7 @@ _low: Final = attrgetter("low")
 
 
 class Run(NamedTuple):
-    """All records from the storage key `low` to `high` are dead. Neighbouring runs share a record."""
+    """A range of storage keys, from `low` to `high`, in which all records are dead. Adjacent runs share one record."""
 
     low: bytes
     high: bytes
@@ -35,11 +35,11 @@ class Run(NamedTuple):
     digest_down: int
     """The XOR of the digests of all records but `high`."""
     dead_ms: int
-    """The Unix time since which all of them are dead."""
+    """The Unix time since which all records in the run have been dead."""
 
 
 class DeadRuns:
-    """This node's runs, sorted by key. They do not overlap."""
+    """The runs of deleted or expired records that this node's scans have found, sorted by key. They do not overlap."""
 
     def __init__(self, commits: CommitQueue) -> None:
         self._commits = commits
@@ -83,7 +83,7 @@ class SkippingScan:
         self._first = b""
         """The first key of the run that is being collected, or empty if the previous record was not left out."""
         self._run_digest = 0
-        """The XOR of the digests of that run's other records."""
+        """The XOR of the digests of the run's records after `_first`."""
         self._first_digest = self._count = self._dead_ms = 0
 
     def records(

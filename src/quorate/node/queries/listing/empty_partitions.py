@@ -84,7 +84,7 @@ class EmptyPartitions(Component):
         return Survey(roots, when_empty)
 
     def _replica_sets(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> dict[tuple[int, ...], int]:
-        """Map each set of replicas that a listing asks to one of its partitions."""
+        """Return the distinct replica sets that a listing of `bucket` asks, each with one partition that it stores."""
         listed = self._view.listed(bucket, among)
         return {replicas: partition for view in listed for replicas, partition in self._sets_of(view).items()}
 

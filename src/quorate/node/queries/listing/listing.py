@@ -1,9 +1,9 @@
 """Lists one page of a bucket's keys at the coordinator.
 
 The *walk* visits the partitions in ring order, several at a time, and keys are sorted within each. R replicas list the
-keys of a partition, and the lists are merged. If their digests for a key differ, a get decides. So a page is as
-consistent as a get of each key, and costs little more than R scans. A globally sorted listing would have to visit every
-partition for each page.
+keys of a partition, and the lists are merged. If their digests for a key differ, a get finds out whether it exists. So
+a page is as consistent as a get of each key, and costs little more than R scans. A globally sorted listing would have
+to visit every partition for each page.
 
 Any number of tombstones may lie in the way, so a page also ends after `LIST_PAGE_MS`, and may then be empty. The cursor
 is a position in the walk, and is valid on any node.
@@ -12,8 +12,8 @@ If the prefix contains a hash tag such as `{tag}`, all keys are in one partition
 order, in either direction, with values. Values come from this node's own records where the replicas agree.
 
 In a `conflicts=none` bucket, Paxos has decided a record if a majority lists it with the same digest. Replicas also list
-deleted keys there, because an undecided delete may hide a decided value. For all but the latest deletes, one
-digest stands for all of them (`dead_runs`).
+deleted keys there, because an undecided delete may hide a decided value. Only recent deletes are listed singly, and one
+combined digest represents the older ones (`dead_runs`).
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def decode_cursor(cursor: str, partitions: int) -> tuple[int, bytes]:
 
 
 class Listing:
-    """Collects one page."""
+    """Collects one page of a listing from the replicas."""
 
     def __init__(self, node: NodeContext, scanner: Scanner, request: KeysRequest) -> None:
         self._node = node
@@ -133,7 +133,7 @@ class Listing:
         """Those of `_silent_replicas` that are up, but are still catching up or have a newer ring than this node."""
         self._leaves_out = not request.deleted
         self._differed_at: bytes | None = None
-        """The last key that all replicas had reached when they last left out different records."""
+        """How far the replicas' lists reached when they last disagreed on which deleted records they had skipped."""
         self._width = SCAN_PARTITIONS_MAX
         """How many partitions the next request asks for. It shrinks if replies cover only a few."""
         self._survey: Survey | None = None
@@ -162,7 +162,7 @@ class Listing:
         return KeysPage(keys, cursor, self._results)
 
     async def _walk(self) -> Failure | None:
-        """Add keys to the page until it is full or late, or the walk has ended."""
+        """Add keys to the page until it is full, its time is up, or no partition is left."""
         while not isinstance(answers := await self._ask(), Failure):
             if self._note_silent(answers):
                 continue  # Each retry has fewer members to ask, so the retries end.
@@ -385,8 +385,8 @@ class Listing:
             if any(scanned.left_out != whole[0].left_out for scanned in whole):
                 if reached is not None:
                     break
-                # One replica may merely know fewer runs, and then gets further each time. Otherwise all must list
-                # every key.
+                # The replicas skipped different deleted records. One may just have cached fewer of them (`dead_runs`),
+                # so ask again while that makes progress. Otherwise have them list every key.
                 self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
                 self._differed_at = end
                 return None

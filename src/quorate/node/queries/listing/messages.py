@@ -69,7 +69,8 @@ class Scan(PeerRequest, frozen=True, tag=8):
     positions: Annotated[list[ScanPosition], Meta(max_length=SCAN_PARTITIONS_MAX)]
     limit: Annotated[int, Meta(ge=1, le=SCAN_KEYS_MAX)]
     now_ms: Count = 0
-    """The coordinator's Unix time, so that all replicas agree on which values have expired. 0 means their own."""
+    """The coordinator's Unix time, so that all replicas agree on which values have expired. With 0, each uses its own
+    clock."""
     reverse: bool = False
     """True to list the keys in descending order."""
     horizon_ms: Count = 0

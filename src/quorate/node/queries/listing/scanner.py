@@ -66,7 +66,8 @@ def _name(listed: bytes, stored_key: bytes) -> bytes:
 
 
 def _dead_ms(record: Record, horizon_ms: int) -> int:
-    """A Unix time from which `record` is dead and unchanged, or 0 if it was not yet so at `horizon_ms`."""
+    """A Unix time since which `record` has been deleted or expired, and unchanged. 0 if it was still live at
+    `horizon_ms`, or was written later."""
     written_ms = context_of(record).time >> LOGICAL_BITS
     if written_ms > horizon_ms or lives(record, horizon_ms):
         return 0
@@ -87,7 +88,8 @@ class Scanner:
         self._queue = ScanQueue(node.ports)
 
     def when_ready(self, bucket: bytes, then: Callable[[Status], None]) -> None:
-        """Call `then(Status.OK)` when a scan would see all accepted writes of `bucket`, and its turn has come."""
+        """Call `then(Status.OK)` once all accepted writes of `bucket` are applied, and the scan is first in the
+        queue."""
 
         def on_applied(is_applied: bool) -> None:
             if is_applied:
@@ -149,7 +151,8 @@ class Scanner:
             if is_register and not self._is_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
-                # Registers of a moving partition stay in the list: only a get asks both majorities.
+                # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
+                # which asks a majority of both the old and the new replicas.
                 last = crossing.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
                 dead = found if last == stored_key else ScannedKey(_name(bucket, last), UNKNOWN_DIGEST, False)
                 continue
@@ -160,7 +163,8 @@ class Scanner:
         return ScannedPartition(partition, keys, True, crossing.digest)
 
     def _rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Read ahead for a long page, or each slice would cost a round trip for only a few keys."""
+        """Scan a range of stored records. A long forward scan reads ahead, or each time slice would yield only a few
+        keys for a round trip between nodes."""
         engine = self._node.ports.engine
         if reverse or limit < SCAN_CHUNK_RECORDS:
             return engine.scan(Space.DATA, begin, end, reverse)
@@ -173,8 +177,8 @@ class Scanner:
     def _entry_for_record(
         self, listed: bytes, stored_key: bytes, stored: bytes, now_ms: int
     ) -> tuple[ScannedKey, Record | None]:
-        """Return the record's entry for the list, and the record. One that is damaged or undecided gets
-        `UNKNOWN_DIGEST` and None, so the coordinator reads the key."""
+        """Return the record's entry for the list, and the record. For a damaged or undecided record, return an entry
+        with `UNKNOWN_DIGEST` and None, so that the coordinator reads the key."""
         bucket, key = bucket_of_storage_key(stored_key), _name(listed, stored_key)
         try:
             digest, _, body = unpack(stored_key, stored)

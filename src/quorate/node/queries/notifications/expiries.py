@@ -1,7 +1,8 @@
-"""Announces keys when they expire. An expiry is no write, so it needs a timer.
+"""Announces keys when they expire. No write happens at that moment, so each expiry needs a timer.
 
 While any node listens for expiries, every replica keeps a row on disk for each TTL, ordered by time. Writes maintain
-the rows, and one scan adds those of the keys that were already stored. Rows of an earlier *run* are deleted unread.
+the rows, and one scan adds those of the keys that were already stored. Each period of listening is a *run*, and the
+rows of earlier runs are deleted unread.
 
 When a row is due, the key's first usable replica reads the key from a quorum, since it may have missed a new TTL.
 """
@@ -34,7 +35,7 @@ from quorate.values.expiry.fields import summary_of
 from quorate.values.plain.results import got
 
 ROWS: Final = b"expiries "
-"""Followed by the run, the time and the storage key."""
+"""The prefix of the expiry rows' keys. It is followed by the run's id, the expiry time and the storage key."""
 CHECK_MS: Final = 100
 _RETRY_MS: Final = 1_000
 _LATE_MS: Final = 10_000
@@ -43,11 +44,11 @@ _FIRED_MAX: Final = 100_000
 _END: Final = b"\xff\xff\xff"
 _KEY: Final = b"k"
 _FIELD: Final = b"f"
-"""The value of a row: what expires."""
+"""A row's value is `_KEY` if the whole key expires, and `_FIELD` if a field of a hash does."""
 
 
 def _field_expiries_in(found: GetResult) -> list[int]:
-    """Return when the fields of a hash expire. A large hash shows only its first such time."""
+    """Return when the fields of a hash expire. For a large hash, only the earliest time is known."""
     elements = () if found.collection is None else found.collection.elements
     if elements and isinstance(elements[0].value, Paged):
         return [summary_of(elements[0].value)[1]] if elements[0].name.startswith(HASH) else []
@@ -65,7 +66,7 @@ class Expiries:
         self._run = b""
         """The prefix of the current run's rows. Empty while no node listens."""
         self._since_ms = self._next_ms = 0
-        """When the run began, and a time before which it has no row."""
+        """When the current run began, and a lower bound on the time of its earliest row."""
         self._scan_position = _END
         self._fired_rows: set[bytes] = set()
         """The rows that were due before the scan reached their keys. The scan must not add them again."""
@@ -106,7 +107,8 @@ class Expiries:
         return fields | dict.fromkeys(_expiries_in(found), _KEY)
 
     def _on_writes(self, written: Mapping[bytes, bytes | None]) -> None:
-        """Update the rows in the batch that stores these records. A row that is due stays: its key has expired."""
+        """Update the expiry rows of these records, in the batch that stores them. Keep a row that is already due,
+        because its expiry has yet to be announced."""
         now_ms = self._ports.clock.wall_ms()
         since_ms = max(self._since_ms, now_ms - _LATE_MS)
         written = {key: one for key, one in written.items() if is_storage_key(key, self._node.view.ring.partitions)}
@@ -174,13 +176,14 @@ class Expiries:
 
         def on_result(found: GetResult | Failure) -> None:
             if isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:
-                # The key cannot be read, or its coordinator's clock is behind.
+                # Try again later: the key cannot be read, or still looks live because its coordinator's clock is
+                # behind.
                 if self._run:
                     self._add(now_ms + (_RETRY_MS if isinstance(found, Failure) else CHECK_MS), key, what)
             elif what == _FIELD:
                 self._announce(bucket, name, [("h", b"hexpired"), *[("g", b"del")] * (not found.found)])
                 if hides_expired_fields(found) and found.collection is not None and found.collection.is_paged:
-                    # The record of a large hash shows its next expiry only when the earlier fields are gone.
+                    # Remove the expired fields: a large hash's record reveals its next expiry only once they are gone.
                     run(drop_expired_fields(node, key), done)
                     return
             else:

@@ -1,8 +1,9 @@
-"""Sends announced changes to the nodes that listen, and makes sure that a listener notices a loss.
+"""Sends key changes to the nodes that listen for them, and lets a listener detect that it has missed some.
 
-A listener renews a lease at every member each second. The reply has the number of messages that it should have
-received. So one comparison detects a dropped message, a broken connection, a restart and a lapsed lease. A listener
-also assumes a loss if a member stops answering it, and for as long as only other members can reach that one.
+A listener renews a lease at every member each second. The reply has the number of messages that the listener should
+have received. So one comparison detects a dropped message, a broken connection, a restart and a lapsed lease. A
+listener also assumes lost messages if a member stops answering it, and for as long as other members can still reach
+that member.
 """
 
 from __future__ import annotations
@@ -40,9 +41,11 @@ RENEWAL_MS: Final = 1_000
 LEASE_MS: Final = 10_000
 _ANSWER_MS: Final = 2_000
 _DOUBT_MS: Final = 2_000
-"""How long after `doubt` listeners keep assuming losses, because a write with an unknown outcome may land late."""
+"""For this long after a call of `doubt`, listeners are told that they may have missed changes, because a write with an
+unknown outcome may still take effect."""
 _FEED_EVENTS: Final = {b"del": b"del", b"rename_from": b"del", b"expired": b"expired"}
-"""A bucket with a change feed publishes events even if their class is off: these, and `set` for all others."""
+"""A bucket with a change feed also publishes events that the settings leave out. This maps their names to the names
+that are published. Any other such event is published as `set`."""
 
 
 class _Lease(msgspec.Struct):
@@ -52,7 +55,7 @@ class _Lease(msgspec.Struct):
 
 
 class NotificationService:
-    """Implements `protocol.Notifications`. This node holds a lease at itself, like at any other member."""
+    """Implements `protocol.Notifications`. To receive its own changes, this node takes a lease from itself too."""
 
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         self._node, self._decisions = node, decisions
@@ -65,7 +68,7 @@ class NotificationService:
         self._doubt_ends_ms = 0.0
         self._task = node.ports.tasks.add("notification-leases", self._tick)
         self._confirmed = 0
-        """The part of this node's interest that the members know."""
+        """A bit mask of the kinds of event that this node listens for, and that the members have confirmed."""
         self._sequences: dict[int, int] = {}
         """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
         self._answered_members: set[int] = set()
@@ -223,7 +226,7 @@ class NotificationService:
         if self._front_end is not None:
             self._front_end.on_lost()
 
-    # --- Questions between front ends ---
+    # --- Asking other nodes about their subscribers ---
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
         asked = [one for one in self._view.other_numbers if member in (0, one)]

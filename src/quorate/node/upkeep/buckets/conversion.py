@@ -300,7 +300,8 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
     """Return `record` without the expired elements that would reappear (`values.conversion_rules`). None means: try
     again.
 
-    A large collection gets a new tree of pages. A mark on the old one would not do: a merge could undo it.
+    A large collection gets a new tree of pages. Flagging the old tree would not work, because a merge could drop the
+    flag.
     """
     since = revived_members_before(record, now_ms)
     record = without_revived_elements(record, now_ms)

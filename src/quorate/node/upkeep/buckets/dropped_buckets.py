@@ -1,7 +1,7 @@
 """Removes the records of deleted or replaced buckets in the background.
 
-An *epoch* is one generation of a bucket's contents (`metadata.bucket_epochs`). Clients use the *live* epoch. These
-records belong to *dropped* ones.
+An *epoch* is one generation of a bucket's contents (`metadata.bucket_epochs`). Clients use the *live* epoch. The
+records to remove belong to *dropped* epochs.
 
 They need no tombstones, because no request reaches them again. They are removed one by one, which keeps the hash trees
 exact. A pass runs after each deletion or replacement, and periodically for records that arrived late. If this node was
@@ -50,8 +50,8 @@ class DroppedBuckets(Component):
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
         self._last_pass_versions = (0, 0)
-        """The ring versions that the last complete pass saw: of the latest bucket deletion, and up to which all members
-        had finished transactions. A new pass begins when either changes."""
+        """Two ring versions, as of the last complete pass: `BucketEpochs.changed` and `NodeView.drained_version`. A new
+        pass begins when either changes."""
         self._due_ms = 0.0
         self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._progress)
         serve(self._peers, DroppedAsk, self._answer)

@@ -4,10 +4,10 @@ An *entry* names the bucket's current *epoch*, or generation of contents (`metad
 the bucket returns to the default epoch, which may be the one that was deleted. So the name must be *vacant*: no member
 holds data under it, and no write is under way. One member takes these steps:
 
-1. It asks all members which of some old names are vacant.
-2. A decision *closes* those. Writes to them wait (`node.common.buckets.live_buckets`).
-3. It asks again, twice, because a hint may move from a member that has not looked yet to one that has.
-4. A decision *frees* the names that are still vacant, by removing their entries, and reopens the others.
+1. It picks some old names, and asks all members which of them are vacant.
+2. A ring change *closes* the vacant names. Writes to them wait (`node.common.buckets.live_buckets`).
+3. It asks again, twice, because a hint may move from a member that has not answered yet to one that has.
+4. Another ring change *frees* the names that are still vacant, by removing their entries, and reopens the others.
 
 If the member fails after step 2, the member that takes over reopens all names. A store that is restored from before
 step 2 removes the old records that the other replicas lack (`node.upkeep.tombstones.missed_collections`).

@@ -129,7 +129,7 @@ class PlanBootstrap(Component):
         for scheme, partition in list(self.waiting):
             sources = _sources(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
-                # The operator has declared all its sources lost, so there is nothing to copy.
+                # The operator has declared all sources of this partition lost, so there is nothing to copy.
                 del self.waiting[scheme, partition]
         self._began_ms = self._given_ms = self._ports.clock.monotonic_ms()
         self._waits_for_first = True
@@ -212,8 +212,8 @@ class PlanBootstrap(Component):
         return found
 
     def _finish_if_complete(self, parts: Collection[Part]) -> bool:
-        """Mark as finished those `parts` that need no more comparisons. True if one of the others has a reachable
-        source."""
+        """Mark as finished those `parts` that need no more comparisons. Returns True if an unfinished one has a
+        reachable source."""
         in_reach = False
         for part, awaited in self._awaited(parts).items():
             if awaited:
@@ -246,7 +246,7 @@ class PlanBootstrap(Component):
             self._is_saved = False
             log.error("could not record the end of the bootstrap: %s", error)
 
-    # --- for people ---
+    # --- reports for operators ---
 
     def report(self) -> dict[str, Any]:
         """Return this node's progress for `quorate transfers`, and the members that its partitions wait for."""

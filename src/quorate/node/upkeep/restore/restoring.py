@@ -349,7 +349,8 @@ class RestoreService(Component):
         return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
 
     def _may_miss_leader(self, write: _RestoredWrite) -> bool:
-        """True if a `conflicts=none` record must be confirmed by its group's leader (`node.consistent.groups.path`)."""
+        """True if a restored `conflicts=none` record missed a replica, which may be its group's leader. The leader must
+        then confirm the record (`node.consistent.groups.path`)."""
         return write.is_missed and write.bucket.serialised and self._view.bucket_epochs.is_live(write.name[0])
 
     async def _stored(self, write: _RestoredWrite) -> bool:

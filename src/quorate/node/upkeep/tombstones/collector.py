@@ -143,7 +143,7 @@ class TombstoneCollector(Component):
         """The disconnected members that must return, or be replaced or removed, before any tombstone is removed."""
         return [member for member in self._prevented_by if not self._peers.connected(member)]
 
-    # --- the first replica ---
+    # --- leading a collection, as the first replica ---
 
     def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
         """The digests of the records between these storage keys that await their second round. The sweep need not
@@ -265,7 +265,7 @@ class TombstoneCollector(Component):
                 return
         self._ports.count("collections_missed", len(silent))
 
-    # --- every member ---
+    # --- answering the leader, on every member ---
 
     def _answer(self, member: int, message: CollectAsk | Collect, age_ms: float) -> None:
         if message.remaining_ms <= age_ms:
@@ -408,7 +408,8 @@ class TombstoneCollector(Component):
         self, entries: Sequence[Entry], places: range, bucket: BucketView
     ) -> list[tuple[int, Stored]]:
         """Read the `entries` at the indexes `places`, and return (index, record) for each that still has its listed
-        digest. Damaged records, and records that an open transaction or a group's tail needs, are left out."""
+        digest. Damaged records, and records that an open transaction or a replica group's log still needs, are left
+        out."""
         read = self._storage.records.read_many([entries[place][0] for place in places])
         found = [(place, one) for place, one in zip(places, read, strict=True) if one and one[0] == entries[place][1]]
         if self._storage.tails.busy:

@@ -79,13 +79,14 @@ class MissedCollections(Component):
             "missed-deletes", self._clean_if_due, progress=lambda: f"partitions left: {len(node.bootstrap.held_back):,}"
         )
         self._newest_backup_partitions: dict[int, bool] = {}
-        """The partitions whose replicas were all restored, this node from the newest backup. It keeps its records in
-        them, and needs no bootstrap."""
+        """The partitions in which all replicas were restored, and this node has the newest backup. It keeps its records
+        there, and needs no bootstrap."""
         self._properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
         self._missed_flags: list[bytes] = []
-        """The stored flags that are set. Each marks a missed change of buckets, so all partitions must be cleaned."""
+        """The keys of the flags on disk that each record a missed change of buckets. While any is set, all partitions
+        must be cleaned."""
 
     def load(self) -> None:
         """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
@@ -97,7 +98,7 @@ class MissedCollections(Component):
 
     def on_ring(self) -> None:
         """Take all partitions out of service if the new ring shows that this store may have missed a change of
-        `conflicts`, or the ring forgetting a deleted bucket."""
+        `conflicts`, or the removal of a deleted bucket's entry from the ring."""
         before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
         converted = _leaves_conflicts_none(before, self._properties) and self._may_be_older()
         version, self._version = self._version, self._view.version

@@ -43,7 +43,7 @@ CLEAR_INTERVAL_MS = 2_000.0
 
 
 Tree = tuple[int, int, int]
-"""(partition, scheme, Merkle root)"""
+"""Identifies the contents of one Merkle tree: (partition, replica placement, root hash)."""
 
 
 class Strays(Component):
@@ -133,14 +133,15 @@ class Strays(Component):
         return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
     async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[Tree]]:
-        """Return the trees of strays that all their replicas hold too, by partition."""
+        """Return, by partition, the Merkle trees of strays for which all current replicas have the same root."""
         trees = self._storage.trees
         asked: dict[int, list[Tree]] = {}
         awaited: dict[Tree, int] = {}
         for partition in partitions if self._view.level >= LEVEL_0_12 else ():
             for scheme, placement in self._strays_of(partition).items():
                 replicas = placement.all_replicas
-                # A root does not prove that the records are intact, so a sole replica must read them.
+                # Equal roots do not prove that the replica's records are intact. So if there is only one replica, skip
+                # this shortcut, and have it read each record.
                 if len(replicas) > 1 and trees.ready(partition, scheme) and all(map(self._peers.usable, replicas)):
                     tree = partition, scheme, trees.root(partition, scheme)
                     awaited[tree] = len(replicas)
@@ -160,11 +161,12 @@ class Strays(Component):
         return confirmed
 
     async def _remove_tree(self, tree: Tree, version: int) -> None:
-        """Remove the records of a confirmed tree, until the ring changes or anything else changes the tree."""
+        """Remove the strays of a tree that all replicas hold. Stop if the ring changes, or a write changes the tree."""
         (partition, scheme, root), trees = tree, self._storage.trees
         async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1)):
             copies = [one for one in chunk.copies if trees.scheme_of(one.key) == scheme]
-            if self._storage.commits.derive is not None:  # Removing an indexed record reads its entries.
+            # Load the keys first: removing an indexed record reads its index entries.
+            if self._storage.commits.derive is not None:
                 await self._storage.cold_reads.records([one.key for one in copies], writes=True)
             is_exact = self._view.version == version and trees.ready(partition, scheme)
             if not is_exact or trees.root(partition, scheme) != root:
@@ -210,8 +212,8 @@ class Strays(Component):
         return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
 
     def _strays_of(self, partition: int) -> dict[int, Placement]:
-        """The replica sets of `partition` (by scheme) that exclude this node, if it may still hold their
-        records."""
+        """The replica sets of `partition` that exclude this node, but whose records it may still hold. They are keyed
+        by replica placement (`dynamo.ring.schemes`)."""
         trees = self._storage.trees
         found = {scheme: self._view.placements_of(scheme)[partition] for scheme in trees.schemes()}
         return {

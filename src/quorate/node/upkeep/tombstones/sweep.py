@@ -1,8 +1,8 @@
 """The sweep: a recurring pass over the keys that may need garbage collection (`replica.tombstones.due_keys`).
 
 A key's first replica proposes records with *dead* (deleted or expired) siblings to the `TombstoneCollector`, and
-removes expired hash fields. On every replica, the key stays due until that has succeeded. A key with something that
-dies later gets a timer. So a pass reads what was written or has died since the last one, whatever the size of the
+removes expired hash fields. On every replica, the key stays due until that has succeeded. A key whose data becomes
+removable later gets a timer. So a pass reads what was written or has died since the last one, whatever the size of the
 store.
 """
 
@@ -113,7 +113,7 @@ class Sweep(Component):
             await self._streamer.throttle(1)
 
     def due_records(self, chunk: Chunk) -> dict[bytes, Record]:
-        """Return the records that are due now, and set the timers of the others. The copies may be outdated."""
+        """Return the records that are due now, and set timers for the others. `chunk` may be outdated by now."""
         step_ms, now_ms = int(self.interval_ms()), self._ports.clock.wall_ms()
         horizon_ms = self._collector.horizon_ms()
         # Timers are rounded down, so that the timers of one key coincide. Timers in the far future are left to a later
