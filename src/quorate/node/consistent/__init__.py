@@ -1,5 +1,5 @@
 """Buckets with `conflicts=none`, in which a majority of a key's replicas decides each write.
 
-Read `groups` first: a leader and a short log for each set of replicas. `watches` and `transactions` build on it.
-`values.registers` says what requests do to the records.
+Read `groups` first, which gives each set of replicas a leader and a short log. `watches` and `transactions` build on
+it. `values.registers` says what requests do to the records.
 """

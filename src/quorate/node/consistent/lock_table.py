@@ -1,10 +1,10 @@
-"""Makes a key's requests wait at its proposer, for the key's lock or for an *intent*, a transaction's pending write.
+"""Makes a key's requests wait at its leader, for the key's lock or for an *intent*, a transaction's pending write.
 
 Without locks, the transactions nearest to a key would win every race. So a transaction that has lost a race takes a
 *ticket*, a priority number, and locks its keys as it reads them. Other writers wait until it has written, or its lease
 ends. A lower ticket is older, and takes the lock from a higher one, so there are no deadlocks. An ordinary write breaks
-a lock rather than time out. That would starve a long script, so its locks are *firm*: they last until it ends, and an
-ordinary write is refused, and repeated by its sender.
+a lock rather than time out. That would starve a long script, so a script's locks are *firm*: they last until the script
+ends. An ordinary write is then refused, and its sender retries it.
 
 Locks live only in memory. Losing one can cause a retry, but never a wrong result.
 """
@@ -96,7 +96,7 @@ class LockTable:
         self.on_blocked(key)
 
     def holds_off(self, key: bytes, ticket: int) -> bool:
-        """True if another transaction than the one with `ticket` has locked the key."""
+        """True if the key is locked by a transaction with a ticket other than `ticket`."""
         return key in self._locks and self._locks[key].ticket != ticket
 
     def release(self, keys: list[bytes], ticket: int) -> None:
@@ -168,7 +168,8 @@ class LockTable:
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
 
     def _stop_waiting(self, key: bytes, program: WaitingRequest) -> None:
-        """A program never breaks a lock. The leader declines it instead, and its node then waits with a ticket."""
+        """End a program's wait for a lock, without breaking the lock. The leader then declines the program, and the
+        client's node waits for the key with a ticket."""
         if key in self._locks and program in self._locks[key].waiting:
             self._locks[key].waiting.remove(program)
             program.waits += 1

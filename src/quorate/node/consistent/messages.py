@@ -61,7 +61,8 @@ class PauseReply(PeerMessage, frozen=True, tag=96):
 
 
 class PauseAsk(PeerMessage, frozen=True, tag=95):
-    """Asks a member to run no request at its leaders until the ring changes (`groups.pause`). It needs `LEVEL_0_12`."""
+    """Asks a member to pause the groups that it leads until the ring changes (`groups.pause`). It needs
+    `LEVEL_0_12`."""
 
     id: Count
     ring_version: Count

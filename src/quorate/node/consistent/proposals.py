@@ -32,7 +32,7 @@ TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use 
 
 
 def is_too_large(body: bytes, value: RegisterValue) -> bool:
-    """The limit is higher during a transaction, because the record then also holds the pending write."""
+    """True if the encoded record exceeds the size limit. That is higher while it also holds a pending write."""
     return len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3)
 
 

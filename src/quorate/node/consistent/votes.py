@@ -1,7 +1,7 @@
 """Stops a node from voting on *registers* (`conflicts=none` keys) while it may have forgotten its Paxos state.
 
 A node forgets votes if its disk is lost or restored, if the power fails before a sync, or if a record or promise is
-damaged. Asking the peers would not help: only its proposer knows about a promise that was in flight.
+damaged. Asking the peers would not help: a promise that was in flight is known only to the proposer that asked for it.
 
 So the node *abstains* until two things have happened, in this order:
 
@@ -9,10 +9,11 @@ So the node *abstains* until two things have happened, in this order:
    together, so the forgotten ones are void. The node requests a new version if necessary.
 2. The node has every decided value again: it has bootstrapped, and has received its groups' tails from their leaders.
 
-The second step needs a majority that has forgotten nothing, or else every voter. But a store that has only been through
-a reboot is *intact*: it has all that it synced. So it waits `REPLICA_WAIT_MS` for a missing voter, and then counts
-towards a majority. Only unsynced entries can be lost that way, and no voter has applied those. A recent snapshot of a
-running node looks intact too, so the operator must declare it (`quorate start --restored`).
+The second step needs answers from a majority of voters that have kept their Paxos state, or else from every voter. But
+a store that has only been through a reboot is *intact*: it has all that it synced. So it waits `REPLICA_WAIT_MS` for a
+missing voter, and then counts towards a majority. Only unsynced entries can be lost that way, and no voter has applied
+those. A recent snapshot of a running node looks intact too, so the operator must declare it (`quorate start
+--restored`).
 
 A store that may have been restored from a backup also abstains, until its peers have ruled that out. If several
 replicas have lost their disks, they keep abstaining where they could show half a transaction
@@ -65,8 +66,8 @@ class RegisterVotes:
         self._decisions = decisions
         self._asked_ms = -RENEWAL_INTERVAL_MS
         self._is_renewing = False
-        """True while a proposal is running. Failing proposals are slow, and a queue of them would delay the
-        operator's changes.
+        """True while this node is proposing a new ring version. It proposes one at a time, because failing proposals
+        are slow, and a queue of them would delay the operator's changes.
         """
         self._task = node.ports.tasks.add("group-vote-recovery", self._check)
         node.ports.tasks.add("migration", self._finish_migration, 0)
@@ -79,7 +80,7 @@ class RegisterVotes:
         self._damaged: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._is_intact = bool(load_number(node.ports.engine, INTACT_KEY, 0))
-        """True if reboots are the only reason for the latest recovery."""
+        """True if the store has only been through reboots, and so still has all that it synced."""
         self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
         self._tails.may_go_on = self._may_stop_waiting

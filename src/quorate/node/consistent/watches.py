@@ -51,7 +51,7 @@ class Watches:
         self._groups = groups
         self._watchers = _Watchers(node, self, groups)
         self._awaited: dict[KeyName, float] = {}
-        """The awaited keys, with the time of their last announcement, oldest first."""
+        """The keys on which some node has a blocked pop, with the time of their last announcement, oldest first."""
         self._open: dict[int, _Watch] = {}
         self._last = 0
         dispatch = node.peers.dispatch
@@ -183,8 +183,8 @@ class _Watchers:
         self._woken: dict[bytes, _Id] = {}
         """Storage key → the watch that was woken last, until its node responds or times out."""
         self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
-        """Storage key → the replies that wait for its watches, each with the version that these must have read. It is
-        None while the push may still be an intent."""
+        """For each storage key, the replies to pushes that wait for the woken clients. Each maps to the version that
+        those clients must read first, or to None while the push may still be an intent."""
         self._due: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._sweep)
         registers = node.storage.registers
@@ -206,7 +206,7 @@ class _Watchers:
         self.check_soon(key)
 
     def when_served(self, key: bytes, reply: _Reply) -> None:
-        """Call `reply` when no blocked pop is behind the key's current version, or after `PUSH_WAIT_MS`."""
+        """Call `reply` once all blocked pops have seen the key's current version, or after `PUSH_WAIT_MS`."""
         if key in self._entries or key in self._woken:
             self._pushes.setdefault(key, {})[reply] = None
             self._ports.scheduler.call_later(limits.PUSH_WAIT_MS, partial(self._release, key, reply))
@@ -272,7 +272,7 @@ class _Watchers:
             self._wake(*watch)
 
     def _skip_absence(self, key: bytes, clock: VersionVector) -> None:
-        """Let the clients that found the key absent sleep on, because another has emptied it again."""
+        """Avoid waking the clients that last found the key absent, because another client has emptied it again."""
         entries = self._entries.get(key, {})
         for watch, one in entries.items():
             if one.saw_nothing or one.seen.clock == clock:

@@ -126,8 +126,8 @@ class ExpiryOperation:
         return get
 
     def _needs_replica(self, record: Record) -> bool:
-        """True if the change deletes the key, or gives a string an expiry. Fallbacks alone must not store such a
-        change, because an older value on the replicas could reappear."""
+        """True if the change deletes the key, or gives a string an expiry. Such a change needs an answer from an
+        up-to-date replica, because it could make an older value reappear."""
         expiry_ms = self._request.expiry_ms
         return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
 

@@ -9,8 +9,9 @@ Read `replica.registers.tail` first, then `leader`, `follower`, `election`, `exe
 Invariants:
 1. A tail changes only by Paxos under one ring version, so a group's decided entries form one sequence.
 2. No reply leaves before a majority has accepted everything that it depends on. That includes reads.
-3. Storage holds only decided records that no power failure can undo. So anti-entropy may copy records singly.
+3. Storage holds only decided records that no power failure can undo. So anti-entropy may copy any record.
 4. An entry leaves the tail only when a majority has applied and synced it.
 5. A leader relies on its own storage only if that is known to be complete (`loads`).
-6. A group serves the keys that a plan gives it only after their former group has copied its tail over (`handover`).
+6. When a membership change moves keys, their new group serves them only after their former group has copied its tail to
+   the new replicas (`handover`).
 """

@@ -1,7 +1,7 @@
-"""Runs a *batch* at a group's leader: the programs that a node's clients have sent in one iteration of its loop.
+"""Runs a *batch* at a group's leader: the commands (`programs`) that a node got in one iteration of its event loop.
 
-A batch is a put of a *batch key*, a tombstone in the same group. So it is forwarded and repeated like any write. Its
-writes and the key's completion record form one entry, so it takes effect once, even after a plan has split the group.
+A batch travels as a put of a *batch key*, a tombstone in the same group, so it is forwarded and retried like any write.
+Its writes and its stored replies form one log entry, so it takes effect once, even if the group is split later.
 
 The programs of one connection form a *sequence*. The leader runs a prefix of each sequence, and says why it stopped.
 The sender has at most one batch under way for a connection, so the leader keeps no state to preserve the order.
@@ -31,7 +31,7 @@ from quorate.values.versions.contexts import context_of
 _BATCH_MS_MAX: Final = 10.0
 """After this long, the remaining programs are left to the next batch, so that other requests can run."""
 _RENEWAL_MS: Final = 10_000
-"""A batch key's tombstone is written anew at this age. An old one could be collected with replies that are needed."""
+"""A batch key's tombstone is rewritten at this age, so that garbage collection cannot remove the replies in it."""
 
 _decode: Final = msgspec.msgpack.Decoder(Batch).decode
 
@@ -52,7 +52,8 @@ class BatchRun:
         """True if the batch has only one sequence, whose first program must wait for another transaction."""
 
     def run(self, encoded: bytes) -> None:
-        """Raises `CallerError`. Afterwards `keys.cold` lists what the batch should wait for, before it runs again."""
+        """Run the programs of an encoded batch. Raises `CallerError`. If `keys.cold` then lists any keys, the caller
+        should load them from disk, and run the batch again."""
         try:
             batch: Batch = _decode(encoded)
         except msgspec.DecodeError as error:
@@ -104,7 +105,7 @@ class BatchRun:
         return reply
 
     def _find_cold_keys(self, programs: list[bytes]) -> None:
-        """Try the later programs too, so that the disk reads their keys together."""
+        """Run `programs` and undo them, to find all the keys that they need from disk, which are then read together."""
         for program in programs:
             if self._clock.monotonic_ms() > self._ends_ms:
                 return
@@ -115,7 +116,7 @@ class BatchRun:
         return self._has_run and not (self._keys.has_written or self._keys.unloaded)
 
     def conclude(self, request: PutRequest) -> tuple[PutResult, list[KeyWrite]]:
-        """Return the result of the batch's put, and the keys that this depends on."""
+        """Return the result of the batch's put, and the keys that the batch has read or written."""
         keys = self._keys
         is_valid, writes = not keys.unloaded and keys.close_values(), keys.used()
         result, holder = PutResult(EMPTY_CONTEXT, 0, tuple(self._outcomes)), writes[0].value
@@ -128,7 +129,8 @@ class BatchRun:
         return result, writes
 
     def count(self, load: Load, writes: list[KeyWrite]) -> None:
-        """Report the programs as requests, and the keys that may have grown. The batch itself counts as one put."""
+        """Count the programs in the request metrics, and pass the keys that may have grown to the large-key report. The
+        batch has already been counted as one put."""
         load.measures.puts["ok"] += max(0, self._writers - 1)
         load.measures.gets["ok"] += self._readers
         for write in writes[1:]:

@@ -33,13 +33,14 @@ from quorate.values.transactions.protocol import GUARD
 from quorate.values.versions.contexts import context_of
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
-"""Refuses a commit that one round cannot do. Other refusals list the positions of the keys that have changed."""
+"""The reply to a commit that cannot be done in one round, and must use intents. Other refusals list the positions of
+the keys that have changed."""
 
 _decode: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
 
 
 def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
-    """The other puts of a commit, by storage key. One with the step `GUARD` only checks its key's version."""
+    """Decode a commit's puts other than the primary's, by storage key. A `GUARD` put only checks a version."""
     assert commit.step is not None
     try:
         puts = _decode(commit.step.puts)
@@ -60,7 +61,8 @@ def position_of(tail: Tail) -> int:
 
 
 def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes) -> bool:
-    """False if writes of `key` are restricted now. With intents, each put then gets the answer that is due to it."""
+    """False if writes of `key` are restricted now, for example by a restore or a full disk. The transaction then uses
+    intents, so that each put passes the usual checks and gets its own error."""
     bucket = node.view.bucket_of(key)
     if not bucket.serialised or bucket.converting or bucket.read_only:
         return False
@@ -95,7 +97,8 @@ def apply_all(
 ) -> tuple[Result | Blocked, list[KeyWrite]]:
     """Run a commit on `writes`, the primary first. Returns its result, and the writes that take effect.
 
-    `locked` are the keys that other transactions have locked. With a `refusal`, only an earlier attempt can succeed.
+    `locked` are the keys that other transactions have locked. A `refusal` becomes the result, unless an earlier attempt
+    at this commit has already run.
     """
     primary, delivery = writes[0].value, commit.delivery
     if (earlier := result_without_running(node, ring_version, delivery, primary)) is not None:

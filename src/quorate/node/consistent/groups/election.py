@@ -7,10 +7,10 @@ leader would help in neither case. So a voter replaces a connected leader only i
 - The leader refuses work, or makes no progress while a request waits. A voter that has lost the lead *backs off*
   first, for twice as long each time.
 - The voter is the group's first, and has been healthy for `HAND_BACK_MS`. That keeps the leaders spread evenly.
-- Another voter asks it to, because that one is stopping or cannot reach the leader.
+- Another voter, which is stopping or cannot reach the leader, asks it to take over.
 
-There is no round of pre-votes, as in Raft. A voter that has lost its link to the leader sends its requests to another
-voter, which relays them while the leader answers.
+Raft's round of pre-votes is not used. A voter that has lost its link to the leader sends its requests to another voter,
+which relays them while the leader answers.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ BACKOFF_FACTOR_MAX: Final = 16
 BUSY_REQUESTS: Final = 16
 TIMES_USUAL: Final = 4
 CALM_MS: Final = 120_000.0
-"""A voter's backoff starts afresh if it has not lost the lead for this long."""
+"""A voter's backoff is reset once this long has passed since it last lost the lead."""
 
 
 class Election:
-    """One voter's opinion of its group's leader, and of itself as a candidate."""
+    """Tracks whether a group's leader still works, and whether this voter is fit to replace it."""
 
     def __init__(self, node: NodeContext, tail: Tail) -> None:
         self._peers = node.peers
@@ -50,7 +50,8 @@ class Election:
         self._prompt_ms = self._progress_ms = self._ports.clock.monotonic_ms()
 
     def on_accept(self, message: Accept, age_ms: float) -> None:
-        """A leader that receives nothing still sends its entries, so sending alone is no progress."""
+        """Note a message from the leader. New entries alone do not count as progress, because a leader that receives no
+        acknowledgements still sends them."""
         now_ms = self._ports.clock.monotonic_ms()
         if age_ms < SILENT_MS or age_ms < self._silence_ms():
             self._prompt_ms = now_ms
@@ -94,7 +95,8 @@ class Election:
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
 
     def backs_off(self) -> bool:
-        """True if this voter must leave the lead even to a leader that refuses work."""
+        """True if this voter must not take over even from a leader that refuses work, because it has itself just
+        stalled or lost the lead."""
         has_just_lost = self._ports.clock.monotonic_ms() - self._deposed_ms < self._backoff_factor * BACKOFF_MS
         return (has_just_lost or self.has_stalled_within(2 * SILENT_MS)) and self.leader_answers()
 

@@ -1,7 +1,7 @@
-"""Runs requests at a group's leader, on the latest records, decided or not.
+"""Runs requests at a group's leader. They see each key's latest record, even if a majority has yet to accept it.
 
-The code for one key is that of every `conflicts=none` write (`values.registers.register_values`). A request never waits
-for the round of an earlier one, so a busy key is as fast as the leader's processor.
+`values.registers.register_values` computes the effect of a request on one key. A request never waits for an earlier one
+to be replicated, so only the leader's CPU limits the throughput of a busy key.
 """
 
 from __future__ import annotations
@@ -61,13 +61,14 @@ from quorate.values.transactions.protocol import (
 _PROGRAMS_MS_MAX: Final = 10.0
 """Once programs have taken this long in one iteration of the event loop, the others wait for the next."""
 _WAITS_MAX: Final = 5
-"""How often a program waits for keys to be loaded, or to be released by another transaction."""
+"""The most times that a program waits for keys to be loaded, or to be released by another transaction."""
 _DISK_WAITS_MAX: Final = 256
-"""How often a job waits for cold keys or pages. They may keep being evicted, so then it reads them itself."""
+"""The most times that a job waits for keys or pages to be read in the background. They may keep being evicted, so after
+that it reads the disk directly."""
 
 
 class Job:
-    """Requests for one key, which hold its queue until `done` is called."""
+    """A set of requests for one key. Later requests for that key stay queued until `done` is called."""
 
     def __init__(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         self.key = key
@@ -98,7 +99,7 @@ def lacking_majority(node: NodeContext, missing: list[int]) -> str:
 
 
 def _commit_of(one: WaitingRequest) -> PutRequest | None:
-    """The request of `one` if it is a commit, a batch or a program, which may use other keys too."""
+    """Return the queued request if it is a commit, a batch or a program, which may use several keys. Otherwise None."""
     request = one.request
     if not isinstance(request, PutRequest) or request.step is None:
         return None
@@ -132,7 +133,8 @@ class Executor:
         """True if the running job should pause instead of reading the disk."""
 
     def use_new_actors(self) -> None:
-        """Stop writing as the actors used so far. A record may lack writes of theirs, whose dots must not repeat."""
+        """Use new actor ids from now on. A record may lack writes of the old ones, so reusing them could repeat a
+        dot."""
         self._first_actor = 0
 
     def step(self, leader: Leader, job: Job) -> bool:
@@ -194,7 +196,8 @@ class Executor:
         synced = syncs_step or (bucket.synced and bool(write.body)) or leader.awaits_sync(key)
         for one, result in zip(batch, results, strict=True):
             if is_speculative(one.request) and not isinstance(result, Blocked):
-                node.ports.scheduler.call_soon(partial(one.answer, result))  # The commit will check this read.
+                # A speculative read need not wait for a majority, because the transaction's commit checks it.
+                node.ports.scheduler.call_soon(partial(one.answer, result))
             else:
                 self._hold(leader, key, one, result, bool(write.body), synced)
         return True
@@ -231,7 +234,7 @@ class Executor:
     def _append(
         self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
     ) -> None:
-        """Put the `writes` of a transaction or batch that has used `keys` into one entry."""
+        """Append a transaction's or batch's `writes` as one log entry, and hold its reply. It has used `keys`."""
         node, ballot = self._node, leader.ballot
         writes = [write for write in writes if write.encode(node, ballot)]
         pushes = [write.store(node) for write in writes]
@@ -287,7 +290,8 @@ class Executor:
         return True
 
     def _wait_for_keys(self, job: Job, unloaded: list[bytes]) -> bool:
-        """Run the job's programs again after a load, or else after a pause. Returns False if the job has paused."""
+        """Retry the job's programs later: after loading the `unloaded` keys, or if there are none, after a short delay.
+        Returns False if the job has paused for a load."""
         node, one = self._node, job.requests[0]
         one.waits += 1
         if unloaded:
@@ -340,7 +344,8 @@ class Executor:
         if not isinstance(request, PutRequest) or isinstance(result, Blocked):
             has_written = False
         elif request.step is not None and request.step.action == RESERVE:
-            leader.keep_current(request.step.transaction)  # That member is about to read its own copies.
+            # Send new entries to the transaction's node without delay, as it is about to read its own copies.
+            leader.keep_current(request.step.transaction)
         elif request.delivery is not None:
             origin = request.delivery.member
             if request.condition == IF_UNCHANGED and origin != self._node.ports.number:
@@ -353,7 +358,7 @@ class Executor:
     # --- records ---
 
     def _awaits_disk(self, job: Job, keys: list[bytes]) -> bool:
-        """Pause the job if any of `keys` is cold. The job's own key was warmed when its requests arrived."""
+        """Pause the job if any of `keys` must be read from disk. The job's own key was loaded on arrival."""
         if not self._cold_reads.cold_for(keys, True):
             return False
         self._cold_reads.records(keys, True).start(partial(self._after_disk, job))
@@ -366,7 +371,7 @@ class Executor:
     def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
         """True unless `held` is known to be the key's latest record.
 
-        A record from before the group may be one of several that were never decided, so it is loaded in any case.
+        A record that no group leader wrote may be one of several undecided proposals, so it is always loaded.
         """
         if key in leader.records or key in leader.tail.recent or self._loads.is_loaded(key):
             return False
@@ -377,15 +382,15 @@ class Executor:
     def load_early(self, leader: Leader, job: Job) -> bool:
         """Load the job's key during a takeover, if voters are distant. Returns True if the job has paused for that.
 
-        One after the other, the round trips to forward, take over, load and write could exceed the time limit. A load
-        does not depend on the term: later writes are in the adopted tail, or else leave a gap, which voids the load.
+        In sequence, the round trips to forward, take over, load and write could exceed the time limit. Loading early is
+        safe: any later write is in the tail that this leader adopts, or leaves a gap in it that voids the load.
         """
         if leader.first or not self._node.peers.patience_ms(leader.tail.voters):
             return False
         try:
             held = latest_record(self._registers, leader.tail, leader, job.key)
         except StorageError:
-            return False  # `step` reports it.
+            return False  # `step` will meet the same error, and report it.
         must_load = self._must_load(leader, job.key, held)
         if must_load:
             self._load(job, [job.key])
@@ -407,7 +412,7 @@ class Executor:
     def _begin(
         self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, keys: GroupKeys | None = None
     ) -> KeyWrite:
-        """In a program, the key uses the clock of its `keys`."""
+        """Prepare `key` for running `requests` on its record `held`. A program passes `keys`, whose clock is used."""
         node, storage = self._node, self._node.storage
         base = KeyWrite.base_of(storage.pages, key, held)
         events = OwnEvents(storage.new_versions, self._own_actor(base))
@@ -421,7 +426,7 @@ class Executor:
         return KeyWrite(key, held, base, value, events)
 
     def _own_actor(self, record: Record | None) -> Actor:
-        """An actor of this node whose writes of the key are all in `record`, or 0. Raises `Overloaded`."""
+        """An actor id that this node can reuse, as `record` has all its writes, or 0. Raises `Overloaded`."""
         if not self._first_actor:
             self._first_actor = self._node.storage.epochs.mint()
         first, found = self._first_actor, 0
@@ -452,7 +457,8 @@ class Executor:
 
 
 def _repeating_sender(one: WaitingRequest) -> Forwarder | None:
-    """The node that has forwarded a request that succeeded, if it may send it again. Repeats get no early reply."""
+    """Return the forwarding node if it may get an early reply: the request has succeeded, is safe to send again, and is
+    not itself a retried write. Otherwise None."""
     sender, request = one.reply, one.request
     if not isinstance(sender, Forwarder) or type(one.outcome) not in (GetResult, PutResult):
         return None

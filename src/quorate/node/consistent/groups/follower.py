@@ -23,7 +23,8 @@ from quorate.values.registers.registers import ROUND_MAX
 
 UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader made for it")
 UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
-"""These take the place of an early reply (`leader`) that does not hold. The request is then repeated."""
+"""These two failures replace the leader's early reply (`leader`) if this follower could not store the entry. The
+request is then retried."""
 
 
 def check_term(member: int, term: Ballot, ring_version: int) -> None:
@@ -32,7 +33,8 @@ def check_term(member: int, term: Ballot, ring_version: int) -> None:
 
 
 class Follower:
-    """The caller has checked the ring version, and has stored the message's term as promised if it is the highest."""
+    """Handles a leader's messages. The caller must first check the ring version, and store the message's term as
+    promised if it is the highest so far."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -44,10 +46,11 @@ class Follower:
     def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
         """Promise the term, and send the entries that the candidate lacks."""
         if tail.promised != message.term and tail.promised.proposer == member:
-            return  # The candidate would take a refusal, which has no entries, for a promise of its later term.
+            # Ignore the outdated request. The candidate would mistake a refusal for a promise of its later term.
+            return
         previous = message.last if message.last.step > tail.floor.step and tail.has(message.last) else tail.floor
         entries = tail.after(previous.step) if tail.promised == message.term and tail.last > message.last else []
-        if entries:  # The candidate asks again and again, and large entries take a while to arrive.
+        if entries:  # The candidate repeats its request, so do not resend entries that may still be in transit.
             now_ms = self._node.ports.clock.monotonic_ms()
             term, due_ms = self._sending.get(tail.voters, (None, 0.0))
             if term == message.term and now_ms < due_ms:
@@ -84,7 +87,7 @@ class Follower:
         return True
 
     def answer(self, member: int, message: Accept, tail: Tail) -> None:
-        """Raise the floor as an accepted message says, and acknowledge it."""
+        """Drop the entries up to the floor that an accepted `message` names, and acknowledge the message."""
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)
@@ -128,7 +131,7 @@ class Follower:
         pages = self._node.storage.pages
         for entry in entries:
             for key, body in entry.records.items():
-                # The first test is much quicker for a long value.
+                # `is_permanent` is checked first only because it is much faster for a long value.
                 if not is_permanent(body) and may_be_paged(body) and pages.defers(member, message, age_ms, key, body):
                     return True
         return False

@@ -1,8 +1,8 @@
-"""One group as one of its voters sees it: who leads, and what becomes of requests while leaders come and go.
+"""One voter's state for one group: the current leader, and the requests that are open while the leader changes.
 
-A request waits here until this node has taken over. If its term ends before its round does, a read simply runs again. A
-write is an *orphan* until the next leader's entries show its fate: it is answered if its entry was decided, and runs
-again if that was lost. So a change of leader or ring causes no error.
+A request waits here until this node has taken over as leader. If the term ends before a majority has confirmed the
+request, a read simply runs again. A write becomes an *orphan* until the next leader's entries show its fate: it is
+answered if its entry was decided, and runs again if the entry was lost. So a change of leader or ring causes no error.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from quorate.values.transactions.intents import Blocked
 log: Final = logging.getLogger(__name__)
 
 PREPARE_MS: Final = 100.0
-"""How often a takeover asks the voters that have not answered."""
+"""The interval at which a candidate repeats its `Prepare` to the voters that have not answered."""
 TAKEOVER_MS: Final = 5_000.0
-"""A takeover for which no request waits is given up after this long. The largest tail should have arrived by then."""
+"""A takeover is abandoned after this long if no request waits for it. Even the largest tail arrives sooner."""
 _NO_ANSWER: Final = "a majority of the key's replicas did not answer in time"
 _NOT_EVERYWHERE: Final = (
     "the bucket's conflicts setting is changing, so every replica is needed, but some did not answer in time"
@@ -80,10 +80,11 @@ class Group:
             return False
         is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
         self._copier = Copier(node, leader, self._on_progress) if is_moving else None
-        leader.answers_early &= not is_moving  # A write must then reach the new replicas before its reply.
+        # While keys move, a write must reach the new replicas before its reply, so there are no early replies.
+        leader.answers_early &= not is_moving
         self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
         node.ports.count("group_takeovers")
-        if term.round > 1:  # Each new ring version begins a first round, which is no news.
+        if term.round > 1:  # Do not log the first term, which every new ring version begins routinely.
             log.info("taking the lead of the replicas %s", ", ".join(node.peers.names(list(self.tail.voters))))
         self._prepare(leader)
         return True
@@ -129,7 +130,7 @@ class Group:
         self.unpark()
 
     def abandon(self) -> None:
-        """End a group that the ring no longer has. Nobody can tell the fate of its orphans now."""
+        """End a group that the ring no longer has. Its unconfirmed writes (*orphans*) fail with an unknown outcome."""
         orphans, self._orphans = self._orphans, []
         fail(self._node, [reply.request for _, reply in orphans], "unknown", _FATE_UNKNOWN)
         self._node.storage.tails.abandon(self.tail)
@@ -146,7 +147,7 @@ class Group:
             self._node.ports.scheduler.call_soon(lambda job=job: self._resume(job))  # type: ignore[misc]
 
     def hurry(self, member: int) -> None:
-        """Help `member`, which waits for this group's entries to be applied or handed over."""
+        """Take the lead, and make the entries stable soon: `member` waits for them to be applied or handed over."""
         if self.take_over() and self.leader is not None:
             self._draining_for.add(member)
             self.leader.hurry(member)
@@ -205,7 +206,7 @@ class Group:
                 node.peers.send(member, Drained(leader.term.ring_version, self.tail.voters))
 
     def on_stable(self) -> None:
-        """Serve those who wait for entries to become stable. Call this before the floor rises."""
+        """Wake the readers and resolve the orphans that wait for stable entries. Call this before dropping entries."""
         if self._node.storage.tails.readers:
             self._node.storage.tails.wake_readers()
         if not self._orphans:
@@ -223,8 +224,9 @@ class Group:
                 fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
 
     def _may_not_last(self, ballot: Ballot, key: bytes) -> bool:
-        """True if the write's bucket was replaced, perhaps before the write, or if it was made during a change of
-        `conflicts`, and so needs every replica. The change itself spreads the earlier writes."""
+        """True if a decided write may still be lost. Either its bucket was replaced, perhaps before the write, or it
+        was made during a change of `conflicts`, and may not have reached every replica. (That change copies only the
+        earlier writes.)"""
         view = self._node.view
         if view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return True
@@ -268,6 +270,7 @@ class Group:
         self._orphans = [one for one in self._orphans if not one[1].request.answered]
         self.on_stable()
         is_waiting = bool(held or self._orphans or self.parked)
-        first = self.parked[0] if self.parked else None  # It asks a former group to drain again.
+        # Also rerun the first parked job, which repeats the request for a former group to drain.
+        first = self.parked[0] if self.parked else None
         self.unpark(lambda job: job is first or all(one.answered for one in job.requests))
         return is_waiting

@@ -1,12 +1,12 @@
 """Moves keys from one group to another while a plan changes their replicas.
 
-In READ_OLD, the groups stay as they are, and the new replicas have no vote. The plan's bootstrap copies what is in
-storage. What passes through a tail meanwhile, the leader *copies* to a majority of the new replicas, before it replies
-and before it drops the entry. So an abort needs no step here.
+In the stage READ_OLD, the groups stay as they are, and the new replicas have no vote. The plan's bootstrap copies the
+stored records. The leader *copies* each new entry to a majority of the new replicas, before it replies and before it
+drops the entry. So aborting the plan needs no step here.
 
-READ_NEW gives the keys to their new groups. A *former* group may still hold an undecided entry, which two successors
-could judge differently. So it takes over once more and *drains*: it decides, copies and drops all entries from earlier
-terms. The new groups wait for that before they serve those keys, and so does the end of the plan.
+The stage READ_NEW gives the keys to their new groups. A *former* group may still hold an undecided entry, which two
+successors could judge differently. So it elects a leader once more and *drains*: it decides, copies and drops all
+entries from earlier terms. The new groups wait for that before they serve those keys, and so does the end of the plan.
 
 While `conflicts` is being changed, the leader copies to all replicas, because a read may afterwards ask just one.
 """
@@ -57,7 +57,7 @@ def copy_targets(view: NodeView, key: bytes, voters: tuple[int, ...]) -> tuple[t
 
 
 class Copier:
-    """Copies the stable entries of one term, in order."""
+    """Copies one term's stable entries, in order, to the replicas that need them during a plan (`copy_targets`)."""
 
     def __init__(self, node: NodeContext, leader: Leader, on_progress: Callable[[], None]) -> None:
         self._node = node
@@ -66,7 +66,7 @@ class Copier:
         self._streamer = RangeStreamer(node.parts)
         self._is_running = False
         self.copied = 0
-        """The last entry that is copied."""
+        """The number of the last entry that has been copied."""
         self.given_up: set[bytes] = set()
         """The keys of a converting bucket that the last batch could not copy to every replica. A majority suffices to
         drop their entries, so one full disk does not stop the whole group."""

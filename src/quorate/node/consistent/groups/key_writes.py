@@ -1,4 +1,4 @@
-"""Reads a key's latest record on a voter, and turns the requests that a leader has run on it into the next one."""
+"""Reads a key's latest record on a voter, and builds the key's next record from the requests that a leader has run."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from quorate.values.transactions.traces import ANY, WRITTEN
 
 
 def is_group_ballot(ballot: Ballot) -> bool:
-    """False for a record from a backup, an always-writable bucket, or release 0.10, whose proposers are actors."""
+    """True if a group's leader issued `ballot`. False for a record from a backup or an always-writable bucket, or from
+    release 0.10, which used actor ids as proposers."""
     return 0 < ballot.proposer <= NUMBER_MAX
 
 
@@ -35,7 +36,7 @@ def latest_record(registers: RegisterStore, tail: Tail, leader: Leader | None, k
 
 
 class KeyWrite:
-    """A key on which requests run. Nothing is changed until the caller gives `body` to the leader."""
+    """One key's state while requests run on it. Nothing is stored until the caller gives `body` to the leader."""
 
     def __init__(self, key: bytes, held: Held, base: Record | None, value: RegisterValue, events: OwnEvents) -> None:
         self.key = key
@@ -48,9 +49,9 @@ class KeyWrite:
         self.found: GetResult | None = None
         """In a program, the result of the last get, until the next put."""
         self.opened: OpenValue | None = None
-        """In a program, `value` as an open value without changes, until the next put."""
+        """In a program, caches the unchanged `value` as an `OpenValue`, a form for cheap edits, until the next put."""
         self.open_value: OpenValue | None = None
-        """In a program, the list or stream with the changes that `value` still lacks."""
+        """In a program, the edited list or stream, whose changes have not been written to `value` yet."""
         self.trace = 0
         """The flags that a transaction of several keys leaves in the record (`values.transactions.traces`)."""
         self._held = held
@@ -59,15 +60,15 @@ class KeyWrite:
 
     @staticmethod
     def base_of(pages: PageStore, key: bytes, held: Held) -> Record | None:
-        """The value of `held`. A record without a ballot may have concurrent values, of which the last one wins."""
+        """The record that requests start from. If `held` has no ballot, it may have siblings, and the latest wins."""
         if held.register is None or held.ballot != NO_BALLOT:
             return held.register
         return latest([held.register], partial(pages.synced, key))
 
     def encode(self, node: NodeContext, ballot: Ballot) -> bool:
-        """Build `body`, or return False if the record stays. Raises `CallerError`, `Overloaded`.
+        """Encode the new record into `body`. False if no write is needed. Raises `CallerError`, `Overloaded`.
 
-        A record from before the group is written again even if it is unchanged, since it may never have been decided.
+        A record that no group leader wrote is rewritten even if unchanged, since it may never have been decided.
         """
         value, held, trace = self.value, self._held, self.trace
         if value.record is None or not (value.changed or not is_group_ballot(held.ballot)):
@@ -90,7 +91,7 @@ class KeyWrite:
 
 
 def mark_transaction(changed: list[KeyWrite]) -> None:
-    """Note that one transaction has changed these keys."""
+    """If one transaction has `changed` several keys, flag their records (`values.transactions.traces`)."""
     if len(changed) > 1:
         trace = WRITTEN if len({write.key[2 : 3 + write.key[2]] for write in changed}) == 1 else ANY
         for write in changed:

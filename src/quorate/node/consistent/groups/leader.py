@@ -4,15 +4,16 @@
 entry. Requests run as soon as it has the promises.
 
 *Rounds.* All writes of one iteration of the event loop form one entry. Their replies, and those of reads, are held
-until a majority has answered the next `Accept`. Only as many followers as that needs get it at once. The others get
-several entries together after `LAZY_MS`, or as soon as a round is late.
+until a majority has answered the next `Accept`. Only as many followers as a majority needs get it immediately. The
+others get several entries together after `LAZY_MS`, or as soon as a round is late.
 
-*Early replies.* Of three voters, the leader and the follower that has forwarded a request are a majority. So the reply
-travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in all. If
-the follower cannot accept, it repeats the request.
+*Early replies.* With three voters, the leader and the follower that has forwarded a request are a majority. So the
+reply travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in
+all. If the follower cannot accept, it repeats the request.
 
-*Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The floor then rises.
-Under load they have already stored most of the records, a few with each new entry (`TailStore.store_ahead`).
+*Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The applied entries are
+then dropped, which raises the tail's *floor*. Under load the voters have already stored most of the records, a few with
+each new entry (`TailStore.store_ahead`).
 """
 
 from __future__ import annotations
@@ -37,12 +38,13 @@ LAZY_MS: Final = 40.0
 CHECKPOINT_MS: Final = 100.0
 RESEND_MS: Final = 100.0
 EAGER_MS: Final = 1_000.0
-"""For this long after a follower has sent a transaction, it gets each entry at once, as its next one reads them."""
+"""After a follower has sent a transaction, it gets each new entry immediately for this long. Its next transaction will
+probably read those keys from its own copy."""
 TAIL_BYTES_MAX: Final = 16 * MIB
-"""Requests wait while a tail is larger. With one more record, a whole tail still fits into one message."""
+"""Requests wait while a tail is larger than this. The limit lets a whole tail, plus one record, fit in a message."""
 LARGE_TAIL_BYTES: Final = 1 * MIB
 UNAPPLIED_KEYS_MAX: Final = 2_048
-"""Requests also wait while this many keys are not applied, because a voter may apply them without a pause."""
+"""Requests also wait while the tail has this many unapplied keys, because applying them blocks a voter's event loop."""
 RESPONSIVE_MS: Final = 250.0
 """A follower gets early replies for this long after it has accepted a message. Checkpoints renew that."""
 EARLY_BYTES_MAX: Final = 1 * MIB
@@ -59,7 +61,7 @@ class Reply:
         self.written = written
         """The storage keys that the request has written."""
         self.sender: Forwarder | None = None
-        """The node that has forwarded the request, if it can repeat it. It may then get an early reply."""
+        """The node that forwarded the request, if that node can safely resend it, and so may get an early reply."""
 
 
 def answer(node: NodeContext, one: WaitingRequest) -> None:
@@ -82,23 +84,23 @@ class Round:
 
 
 class _Follower:
-    """What the leader has sent to another voter, and what that has confirmed."""
+    """What the leader has sent to one follower, and what the follower has confirmed."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.sent = self.sent_serial = self.sent_stable = self.sent_floor = 0
         self.end = self.serial = self.synced = self.applied = 0
         self.sent_ms = self.updated_ms = 0.0
-        """When it was last sent a message that it must answer, and any message."""
+        """When the follower was last sent a message that needs an answer, and when it was last sent any message."""
         self.restarted_serial = 0
         """Refusals of rounds below this one are outdated: the leader has since sent the missing entries."""
         self.refusals = 0
         self.wanted = 0
-        """The follower's readers wait until it learns that this entry is stable."""
+        """The entry for which readers on the follower are waiting. It is notified when that entry becomes stable."""
         self.eager_until_ms = self.read_only_until_ms = self.responsive_until_ms = 0.0
         self.asked_to_sync = 0
         self.replies: list[ForwardReply] = []
-        """The early replies for its next `Accept`."""
+        """The early replies to send with the follower's next `Accept`."""
 
 
 class Leader:
@@ -123,7 +125,8 @@ class Leader:
         self._synced_replies: list[Reply] = []
         self._rounds: deque[Round] = deque()
         self._synced_rounds: deque[Round] = deque()
-        """Replies that need a sync wait apart, so that a slow disk delays no others."""
+        """The rounds whose replies need an fsync. They queue separately, so that a slow disk delays no other
+        replies."""
         self._unsynced_keys: dict[bytes, int] = {}
         """The keys whose latest record must be synced before anyone sees it, with the number of its entry."""
         self._records_bytes = 0
@@ -138,7 +141,8 @@ class Leader:
     # --- takeover ---
 
     def prepare(self) -> None:
-        """Ask the voters that have not promised yet. The own promise is stored first, so no term is used twice."""
+        """Send `Prepare` to the voters that have not promised yet. This node first stores its own promise, so that it
+        never uses a term twice."""
         node, tail = self._node, self.tail
         if tail.promised < self.term:
             self._store.promise(tail, self.term)
@@ -154,7 +158,7 @@ class Leader:
             self._take_over_if_possible()
 
     def _take_over_if_possible(self) -> None:
-        """A takeover needs a majority that has lost nothing, or else every voter."""
+        """Finish the takeover if enough voters have promised: a majority that has lost no log entries, or else all."""
         tail, promises = self.tail, self._promises
         remembering = self._store.counts_in_takeover(tail) + sum([promise.remembers for promise in promises.values()])
         if self.first or self.has_ended or (remembering < self.majority and len(promises) < len(self._followers)):
@@ -166,7 +170,9 @@ class Leader:
             promise = promises.get(follower.number)
             if promise is not None:
                 follower.sent = promise.last.step if tail.has(promise.last) else 0
-            elif tail.size_bytes > LARGE_TAIL_BYTES:  # It probably has the tail. If not, it refuses, and gets it then.
+            elif tail.size_bytes > LARGE_TAIL_BYTES:
+                # Do not send a large tail to a follower that probably has it. If it does not, it will refuse the next
+                # entry, and get the tail then.
                 follower.sent = tail.last.step
         self.first, self._promises = tail.last.step + 1, {}
         self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
@@ -203,7 +209,7 @@ class Leader:
         return self.tail.size_bytes + self._records_bytes < TAIL_BYTES_MAX
 
     def read_only_voters(self) -> list[int]:
-        """The followers with full disks, if the others are too few to accept a write."""
+        """The followers with full disks, if a majority cannot accept a write without them. Otherwise empty."""
         if not self._read_only_until_ms:
             return []
         now_ms, peers = self._node.ports.clock.monotonic_ms(), self._node.peers
@@ -218,7 +224,7 @@ class Leader:
         self._has_transaction |= in_transaction
         if push is not None:
             self._pushes.setdefault(self.tail.last.step + 1, []).append(push)
-        self._seal_soon()  # Some writes have no reply to hold. They must not pile up.
+        self._seal_soon()  # Close the entry soon even if no reply waits for it, so that such writes do not pile up.
 
     def awaits_sync(self, key: bytes) -> bool:
         """True if a reply that depends on `key` must wait for a sync."""
@@ -244,7 +250,7 @@ class Leader:
             self._node.ports.scheduler.call_soon(self._seal)
 
     def held(self) -> list[tuple[Ballot, Reply]]:
-        """All replies that wait, each with the last entry of its round, or `NO_BALLOT` if that has not begun."""
+        """All held replies, each with the ballot of its round's last entry, or `NO_BALLOT` before the round begins."""
         rounds = [*self._rounds, *self._synced_rounds]
         found = [(one.last, reply) for one in rounds for reply in one.replies]
         return found + [(NO_BALLOT, reply) for reply in [*self._replies, *self._synced_replies]]
@@ -422,19 +428,20 @@ class Leader:
             self._replicate([*asking, *self._fastest()])
         elif asking:
             self._send(asking[0], False, False)
-        elif tail.stable < tail.last.step and not self._rounds:  # Early replies leave their entries unconfirmed.
+        elif tail.stable < tail.last.step and not self._rounds:
+            # After an early reply, the follower sends no acknowledgement, so ask for one.
             self._replicate(self._fastest())
 
     def _must_be_synced(self, entry: Entry) -> bool:
         """True if `entry` is stable only once a majority has synced it.
 
-        After a power failure, a majority may go on without the only voter that still has an unsynced entry. Had that
-        voter applied it, repair would later bring the lost write back.
+        After a power failure, a majority may go on without the only voter that still has an unsynced entry. If that
+        voter had already applied the entry, anti-entropy would later bring the lost write back.
         """
         return entry.needs_sync or self.majority < len(self.tail.voters)
 
     def _reached(self, own: int, numbers: list[int]) -> int:
-        """The highest number that a majority has reached."""
+        """The highest value that a majority has reached, given this node's (`own`) and the followers' (`numbers`)."""
         numbers.append(own)
         numbers.sort()
         return numbers[-self.majority]
@@ -464,7 +471,7 @@ class Leader:
         floor = min(limit, tail.stable, self._reached(tail.synced_applied, [one.applied for one in self._followers]))
         if floor > tail.floor.step:
             for follower in self._followers:
-                if follower.sent < floor:  # It would have to skip these entries.
+                if follower.sent < floor:  # Send the entries before dropping them, or this follower would have a gap.
                     self._send(follower, False, False)
             self._store.raise_floor(tail, tail.ballot_at(floor))
             self._pushes = {number: pushes for number, pushes in self._pushes.items() if number > floor}
@@ -488,7 +495,7 @@ class Leader:
             ports.scheduler.call_later(delay_ms, lambda: self._tick(due_ms))
 
     def _tick(self, due_ms: float) -> None:
-        """Bring the lazy followers up to date, repeat what may have been lost, and begin a checkpoint if one is due."""
+        """Send pending entries to all followers, resend any that may be lost, and begin a checkpoint if one is due."""
         if self.has_ended or due_ms != self._tick_ms or self._node.storage.commits.failed:
             return
         tail, peers, now_ms = self.tail, self._node.peers, self._node.ports.clock.monotonic_ms()

@@ -3,7 +3,7 @@
 The latest record is in the tail, or else in the storage of a majority. The leader's own storage may lack it: the node
 was down, is a new replica, or has lost writes. So the leader first *loads* each key: it reads a majority, and stores
 the newest copy. That costs a round trip, and is unnecessary in a *complete* partition, one that anti-entropy has
-compared with a majority since the node last may have missed something.
+compared with a majority since the last time that the node may have missed a write.
 
 This knowledge is kept only in memory, and only for one ring version.
 """
@@ -37,7 +37,7 @@ class Loads:
         """Counts the calls of `forget`. A load or comparison counts only if it began and ended in one epoch."""
         self._loaded: set[bytes] = set()
         self._compared: dict[tuple[int, int], set[int]] = {}
-        """(scheme, partition) → the other voters whose records this node has fetched."""
+        """For each (replica placement, partition), the other voters whose records anti-entropy has fetched."""
         self._complete: set[tuple[int, int]] = set()
         self._once_complete: set[tuple[int, int]] = set()
         self.emptied: dict[int, bool] = {}
@@ -68,7 +68,8 @@ class Loads:
         return (scheme, key[0] << 8 | key[1]) in self._complete and not self._registers.abstains(key)
 
     def is_catching_up(self) -> bool:
-        """True if a partition was not compared since the node started, although enough of its voters are connected."""
+        """True if a partition still awaits its first comparison since startup, and enough voters are connected for
+        it."""
         view, connected = self._node.view, self._node.peers.connected
         schemes = [one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised]
         for scheme in sorted(set(schemes)):
@@ -89,7 +90,8 @@ class Loads:
         return key in self._loaded
 
     def load(self, keys: list[bytes], timeout_ms: int, then: Callable[[list[int]], None]) -> None:
-        """Load `keys`, and call `then` with the members whose answers are missing; none if it may be repeated."""
+        """Load `keys` from a majority. Then call `then` with the members whose missing answers made that fail. With an
+        empty list, the caller may run its request again."""
 
         async def load_all() -> list[int]:
             missing = await concurrently(self._load(key, timeout_ms) for key in keys)

@@ -1,13 +1,14 @@
 """Brings the gets and writes of `conflicts=none` keys to their group's leader.
 
-Any node takes any request. A follower relays what it is sent to its leader. If the leader is gone, silent or refuses,
-the voter that is waiting for it takes over. The client's node may repeat a write there
+Any node accepts any request, and a follower relays it to the leader. If the leader is down, silent or refuses, the
+voter that is waiting for its answer takes over. The client's node may then safely resend a write to the new leader
 (`values.registers.completions`).
 
 A get needs no leader if a majority stores the same record, and none of them has a later one in its tail.
 
-A get with r=n makes the leader load the key, whatever it has stored. A restore uses that for a record that has missed a
-voter: the leader appends a restored record to the tail when it first reads it, so every later leader knows it too.
+A get with r=n makes the leader load the key, whatever it has stored. A restore uses that when its record has not
+reached every voter: the leader appends a restored record to the tail when it first reads it, so every later leader
+knows it too.
 """
 
 from __future__ import annotations
@@ -66,8 +67,8 @@ class GroupPath(Path):
         others: list[WaitingRequest] = []
         for one in requests:
             if type(one.request) is PutRequest and one.request.origin_node is not None:
-                # The sender prepared this pop while the bucket was still always writable
-                # . It now has `conflicts=none`, so refuse the pop.
+                # The sender prepared this pop while the bucket was still always writable. It now has `conflicts=none`,
+                # so refuse the pop.
                 one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
             else:
                 others.append(one)
@@ -87,7 +88,8 @@ class GroupPath(Path):
         return [voter for voter in groups.route(voters) if voter != own], False
 
     def _is_for_others(self, request: Request) -> bool:
-        """True if this voter cannot lead, and another node has sent the request. That node then tries the next one."""
+        """True if this voter should refuse a forwarded request because it cannot lead. The sender tries another
+        voter."""
         return request.is_forwarded and request.placement.coordinates and not self._targets(request)[1]
 
     # --- gets ---
@@ -170,7 +172,8 @@ class GroupPath(Path):
         if self._is_for_others(put):
             put.reply(self._cannot_serve(put))
             return
-        # Only one node may repeat a write, or an attempt could outlive the refusal of a later one.
+        # Only the client's node may resend a write. Otherwise an earlier attempt could still take effect after a later
+        # one was refused.
         delivery = request_of(put).delivery
         is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
         self._number(put)
@@ -184,8 +187,8 @@ class GroupPath(Path):
         forward.start(partial(self._on_put_unserved, challenge), self._relay_again if is_relayed else self.restart_put)
 
     def _number(self, put: Put) -> None:
-        """Number a write, so that the register recognises a repeat (`completions`). Transaction steps need no
-        number."""
+        """Give a write a sequence number, by which the leader recognises a retry (`completions`). The steps of
+        transactions need none."""
         node, request = self.node, request_of(put)
         if not request.operation and request.delivery is None and is_ordinary(request.step):
             put.request, put.reply = self.deliveries.open(

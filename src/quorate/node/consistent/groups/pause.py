@@ -1,7 +1,8 @@
 """Has all leaders finish their rounds before a ring change deletes or replaces `conflicts=none` buckets.
 
 A write that is in flight during that change ends as unknown: it may have been applied, so it cannot start again in the
-new contents. A write that waits at its leader can. The pause only avoids those errors, and nothing else relies on it.
+new contents. A write that is still queued at its leader can. The pause only avoids those errors, and nothing else
+relies on it.
 """
 
 from __future__ import annotations

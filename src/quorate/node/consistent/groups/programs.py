@@ -1,10 +1,10 @@
-"""Runs a *program*, a whole command, `MULTI` or script, at the leader of its keys' group.
+"""Runs a *program* (a whole command, `MULTI` block or script) at the leader of its keys' group.
 
 A program is bytes that only the front end understands. It arrives in a batch (`batches`). At feature level 10 it
 arrives alone, in a put of its first key, whose completion record then keeps its reply.
 
-A program works on the latest records without a pause, so it cannot lose a race. If it needs anything else, such as a
-key of another group, the leader *declines*: it changes nothing, and the client's node runs an optimistic transaction
+A program runs on the latest records without interruption, so it cannot lose a race. If it needs anything else, such as
+a key of another group, the leader *declines*: it changes nothing, and the client's node runs an optimistic transaction
 (`data.transactions`).
 """
 
@@ -39,7 +39,7 @@ NOT_RUN: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 
 
 class _Undo:
-    """A key's state before a put, or before its open value was written."""
+    """A key's saved state, for undoing a put or the write-back of an edited list or stream."""
 
     def __init__(self, write: KeyWrite, is_put: bool) -> None:
         self.write, self.is_put = write, is_put
@@ -74,29 +74,32 @@ class GroupKeys:
     def __init__(
         self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None], watched: Container[bytes]
     ) -> None:
-        """`begin` opens a key, or returns None if the leader cannot use it now. `watched` has storage keys."""
+        """`begin` opens a key, or returns None if the leader cannot use it now. `watched` are the storage keys that
+        blocked clients are watching."""
         self._watched = watched
         self._now_ms = now_ms
         self.clock = _StoppedClock(now_ms)
-        """The keys' clock. If they referred to this object, only the garbage collector could free their pages."""
+        """The clock that the keys use. It is a separate object, because a reference cycle with this one would keep
+        their pages in memory until the garbage collector runs."""
         self._begin = begin
         self._keys: dict[KeyName, KeyWrite] = {}
         self._undo: list[_Undo] = []
-        """The changes of the running program."""
+        """The undo log of the running program."""
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
         """The key that the programs were sent to, which keeps their replies."""
         self.has_written = False
-        """True if a program that was kept has changed a key."""
+        """True if a program has changed a key, and was not undone."""
         self.is_declined = False
         self.is_postponed = False
         """True if the running program was declined, but may run first in another batch."""
         self.is_held = False
         """True if the running program was declined because another transaction holds a key."""
         self.unloaded: list[bytes] = []
-        """The storage keys whose records may be outdated here (`loads`). The run goes on, to find all of them."""
+        """The storage keys whose records may be outdated here (`loads`). The programs continue, to find all such
+        keys."""
         self.cold: list[bytes] = []
-        """The storage keys at which programs were declined because they must come from a slow disk."""
+        """The storage keys that must first be read from a slow disk. The programs that need them were declined."""
 
     def wall_ms(self) -> int:
         return self._now_ms
@@ -120,18 +123,19 @@ class GroupKeys:
         self.is_declined = self.is_postponed = True
 
     def used(self) -> list[KeyWrite]:
-        """End the run. Returns the keys that its replies depend on."""
+        """Finish running programs. Returns the keys that they have read or written, with `first` at the front."""
         first = self.first
         assert first is not None
         writes = [first, *[write for write in self._keys.values() if write is not first]]
         for write in writes:
-            write.value.pages.shown = []  # No reader has seen the trees between two puts.
+            # Do not keep the intermediate page trees between puts: no reader has seen them.
+            write.value.pages.shown = []
         return writes
 
     def conclude(
         self, request: PutRequest, delivery: Delivery, reply: bytes | None
     ) -> tuple[PutResult, list[KeyWrite]]:
-        """End a program that has arrived alone. Returns the result of its put, and the keys that this depends on."""
+        """End a program that came without a batch. Returns the result of its put, and the keys that it depends on."""
         first = self.first
         assert first is not None
         changed = [name for name, one in self._keys.items() if one.value.dot is not None or one.open_value is not None]
@@ -143,7 +147,8 @@ class GroupKeys:
         if reply is None or self.is_declined or self.unloaded or not fits or not self.close_values():
             result = NOT_RUN
         elif changed and first.value.record is None:
-            # An absent key needs a tombstone to keep the reply, which would abort a WATCH of it. So name another key.
+            # Storing the reply in an absent key would create a tombstone, and so abort any WATCH of that key. Have the
+            # sender retry with a changed key as the first.
             result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
         if result.done:
             self.keep_program(self.changed())
@@ -199,17 +204,19 @@ class GroupKeys:
             self._undo.append(_Undo(write, True))
             write.found = write.opened = None
             return write.value.apply(request)
-        except (StorageError, Overloaded):  # The run lacks a page, or an actor.
+        except (StorageError, Overloaded):  # A page is missing, or no new actor id is available.
             return self._decline()
 
     def _collect(self, write: KeyWrite, request: PutRequest) -> Outcomes | None:
-        """Add a put to the key's open value, if that is a list or stream. Queues get many writes in one batch."""
+        """Apply a put to the key's in-memory list or stream (`OpenValue`), to be written once for the whole batch.
+        Queues get many writes per batch. Returns None if the put must be applied normally."""
         if request.condition or not are_simple(request.changes):
             return None
         kind = request.changes[0].name[:1]
         opened = self._opened(write, kind) if kind in (LIST, STREAM) else None
         collected = None if opened is None else opened.after(request.changes)
-        if collected is None or not collected[0]:  # A key that is deleted must lose its TTL before the next put.
+        # A put that empties the key is applied normally, so that the key loses its TTL before the next put.
+        if collected is None or not collected[0]:
             return None
         if collected[0] is not opened:
             self._undo.append(_Undo(write, True))
@@ -217,7 +224,7 @@ class GroupKeys:
         return collected[1]
 
     def _close(self, write: KeyWrite) -> bool:
-        """Write the key's open value, if it has one. Returns False if that fails."""
+        """Write the key's in-memory edits (`open_value`), if any, to its record. Returns False if that fails."""
         opened = write.open_value
         if opened is None:
             return True
@@ -230,7 +237,7 @@ class GroupKeys:
         return True
 
     def close_values(self) -> bool:
-        """Write all open values. Returns False if that fails, and none of the programs may then take effect."""
+        """Write all keys' in-memory edits to their records. If this returns False, no program may take effect."""
         return False not in [self._close(write) for write in self._keys.values()]
 
     def is_watched(self, name: KeyName) -> bool:

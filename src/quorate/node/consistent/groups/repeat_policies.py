@@ -1,6 +1,6 @@
 """Decides what a node does if a group's leader fails a forwarded request, or does not answer it.
 
-`may_lead` is True on a voter that can take over. Such a voter asks only the leader, and other nodes ask each voter.
+`may_lead` is True on a voter that can take over. Such a voter asks only the leader. Other nodes try each voter in turn.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def _is_leaders_fault(failure: Failure) -> bool:
 
 
 class Challenge:
-    """Decides whether a request that `target` has not served lets this node take the lead (`election`).
+    """Decides whether this node may take the lead after the leader `target` has failed to serve a request (`election`).
 
     `target` is 0 if this node cannot lead, or had no voter to ask.
     """
@@ -41,13 +41,13 @@ class Challenge:
         return not self.target_stays()
 
     def on_late(self, is_last_third: bool, has_target_stopped: bool) -> bool:
-        """Returns True if another leader should try the request. A leader that makes no progress has refused it."""
+        """Handle a late reply. True if another leader should try the request. A stuck leader counts as refusing it."""
         if is_last_third and self._groups.election_of(self._placement).is_leader_stuck():
             return self.on_refused()
         return (is_last_third or has_target_stopped) and not self.target_stays()
 
     def on_repeated(self) -> bool:
-        """Returns True if another leader should try a write for which its sender has already waited in vain."""
+        """Handle a write that its sender has resent after a timeout. True if another leader should try it."""
         return self._target > 0 and self._groups.election_of(self._placement).has_stuck_entries() and self.on_refused()
 
     def target_stays(self) -> bool:
@@ -62,7 +62,7 @@ class Challenge:
 
 
 class GetRepeats(RepeatPolicy):
-    """A get is always safe to repeat."""
+    """The forwarding policy for a get, which is always safe to repeat."""
 
     def __init__(self, challenge: Challenge, may_lead: bool) -> None:
         super().__init__(False)
@@ -80,7 +80,8 @@ class GetRepeats(RepeatPolicy):
 
 
 class WriteRepeats(RepeatById):
-    """A write with a number (`completions`) is safe to repeat, but only for the node that numbered it."""
+    """The forwarding policy for a write. Only the node that gave the write its sequence number (`completions`) may
+    safely repeat it."""
 
     def __init__(
         self, view: ClusterView, challenge: Challenge, put: Put, request: PutRequest, may_lead: bool, is_relayed: bool

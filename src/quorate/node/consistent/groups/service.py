@@ -1,7 +1,7 @@
-"""The groups of one node: finds a key's group and its leader, hands it the requests, and routes the groups' messages.
+"""Manages a node's replica groups: passes each request to its group's leader, and routes the groups' messages.
 
 Leaders are chosen on demand, so an idle group costs nothing. A voter follows the leader of the highest term that it
-knows. It takes over when a request or a reader needs a leader, and that one has failed (`election`).
+knows. It takes over only if that leader has failed, and a request or a reader is waiting (`election`).
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ class Groups:
         self.pause = LeaderPause(node, self.groups)
         self._is_stopping = False
         self._last_terms: list[Leader] = []
-        """The terms to hand over. Later ones stay, or nodes that stop together would pass the lead back and forth."""
+        """The terms that this node led when it began to stop. Only these are handed over, or nodes that stop together
+        would pass the lead back and forth."""
         self._task = node.ports.tasks.add("group-leaders", self._look)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
@@ -98,11 +99,11 @@ class Groups:
         return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
 
     def can_vote(self) -> bool:
-        """True if this node takes part, and has every tail again that it may have lost."""
+        """True if this node `takes_part`, and has recovered every tail that it may have lost."""
         return self.takes_part() and not self._forgotten_tails()
 
     def known_leader(self, voters: tuple[int, ...]) -> int:
-        """The leader that this node follows, which may be itself. 0 if it knows none, or cannot reach that one."""
+        """The group's leader as far as this node knows, which may be itself. 0 if it is unknown or unreachable."""
         tail = self._store.tails.get(voters)
         if tail is None or tail.promised.ring_version <= self._store.forgot:
             return 0
@@ -118,7 +119,7 @@ class Groups:
         return leader if leader and self._group(voters).election.leader_answers() else 0
 
     def election_of(self, placement: Placement) -> Election:
-        """This node must be a voter of the partition."""
+        """Return the `Election` of the partition's group, in which this node must be a voter."""
         return self._group(self.voters_of(placement)).election
 
     def route(self, voters: tuple[int, ...]) -> list[int]:
@@ -187,7 +188,7 @@ class Groups:
         return next(iter(self.route(self.voters_of(placement))), 0)
 
     def update_follower(self, key: bytes, member: int) -> None:
-        """Bring `member` up to date, if this node leads the group of `key` and that member follows."""
+        """Bring `member` up to date, if this node leads the group of `key` and `member` is a follower."""
         group = self.groups.get(self.voters_of(self._view.placement_of(key)))
         if group is not None and group.leader is not None:
             group.leader.update(member)
@@ -225,7 +226,8 @@ class Groups:
         bucket = view.bucket_of(key)
         placement = bucket.placement_of(key)
         voters = self.voters_of(placement)
-        if why := node.read_only_mode.reason:  # It still leads reads, as the other disks may be full too.
+        # A read-only leader fails writes but still serves reads, as the other disks may be full too.
+        if why := node.read_only_mode.reason:
             writes = [one for one in job.requests if isinstance(one.request, PutRequest)]
             fail(node, writes, "unavailable", f"this node is read-only: {why}")
             job.requests = [one for one in job.requests if not one.answered]
@@ -275,7 +277,7 @@ class Groups:
         return True
 
     def _missing_in_plan(self, key: bytes, voters: tuple[int, ...]) -> list[int]:
-        """The members without which a plan cannot take a write of `key`."""
+        """The unreachable members that prevent a write of `key` during a plan. Empty if the write can proceed."""
         view, peers = self._view, self._node.peers
         stopped = [voter for voter in voters if voter in view.ring.stopped]
         if 2 * len(stopped) >= len(voters):
@@ -365,7 +367,7 @@ class Groups:
         self._hurried_ms[voters] = now_ms
         own = node.ports.number
         route = self.route(voters) or [voter for voter in in_leader_order(voters) if node.peers.connected(voter)]
-        # A node that is no voter cannot know who leads, so it asks them all.
+        # A node outside the group cannot know who leads, so it asks all voters.
         is_voter = own in voters and self.takes_part()
         for member in route[:1] if is_voter else route:
             if member != own:
@@ -379,7 +381,7 @@ class Groups:
             self._task.wake(LOOK_MS)
 
     def _look(self) -> None:
-        """Fail the requests that are out of time, and find a leader for each group that has work left."""
+        """Fail the requests that have timed out, and find a leader for each group that has work left."""
         self.on_ring()
         now_ms = self._node.ports.clock.monotonic_ms()
         has_work = True in [group.expire(now_ms) for group in list(self.groups.values())]
@@ -492,10 +494,11 @@ class Groups:
             group.on_term(term)
 
     def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
-        """A voter that knows the leader and still asks this node cannot reach the leader. This node reaches both, so
-        it takes over. A voter with an older term is sent the current one, unless that has ended with its ring."""
+        """Handle a request to lead. If the sender knows the current term, it must be unable to reach the leader, so
+        this node takes over. A sender with an older term is sent the current one, unless that ended with its ring
+        version."""
         tail, version, leader = group.tail, message.ring_version, self.known_leader(group.tail.voters)
-        # The leader names no term if it cannot vote any more. With an older term, it has asked before its takeover.
+        # A leader that can no longer vote sends no term. If it sends an older term, the request predates its takeover.
         has_no_leader = leader in (0, self._node.ports.number) or (leader == member and message.term == NO_BALLOT)
         has_no_leader |= member in tail.voters and tail.promised.ring_version < version
         if group.leader is not None or has_no_leader or message.term >= tail.promised:

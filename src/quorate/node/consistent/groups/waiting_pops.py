@@ -1,9 +1,9 @@
-"""Lets a blocked pop that finds nothing wait briefly at the leader, which then serves it in the entry of the push.
+"""Lets a blocking pop of an empty key wait briefly at the leader, so that it shares a log entry with the next push.
 
 The leader only delays the pop's batch, and runs it again later. So repeats and takeovers treat it like any other batch.
 
-The wait lasts no longer than a slow round. A node that loses power says nothing, so a longer wait would give it
-elements that its clients never get. Afterwards the node watches the keys instead (`node.consistent.watches`).
+The wait lasts no longer than a slow round. A node that loses power sends no notice, so a longer wait could pop elements
+for clients that are gone. Afterwards the node watches the keys instead (`node.consistent.watches`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.requests import Delivery
 
 _DISCONNECTED: Final = Failure("overloaded", "the connection to the key's leader was interrupted; try again")
-"""It is not "unavailable", because a follower that has relayed the pop would then take the lead."""
+"""This failure is "overloaded", because "unavailable" would make a follower that has relayed the pop take the lead."""
 
 
 class _Pop:
@@ -35,7 +35,7 @@ class WaitingPops:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self.pops: list[_Pop] = []
-        """Oldest first. None has a key for which an older client waits through a watch."""
+        """The waiting pops, oldest first. A pop never waits here for a key that an older client is already watching."""
         self._watch_due_ms: dict[bytes, float] = {}
         """The keys whose pops have just stopped waiting, with the time by which their watches should be here."""
         self._has_timer = False
@@ -65,13 +65,14 @@ class WaitingPops:
         return None
 
     def on_written(self, write: KeyWrite) -> None:
-        """Call this before the leader gets the write, so that the pop runs before the entry is closed."""
+        """Wake a pop that waits for the written key. Call this before `Leader.write`, so that both share one entry."""
         record = write.value.record
         if self.first_for(write.key) is not None and record is not None and holds_values(record):
             self._node.ports.scheduler.call_soon(partial(self._serve, write.key))
 
     def on_watched(self, key: bytes) -> None:
-        """End the waits for `key`. Their clients then watch it too, so that all are served in order of arrival."""
+        """Release the pops that wait for `key`, which is now watched. Their clients then watch it too, so that all are
+        served in order of arrival."""
         while (pop := self.first_for(key)) is not None:
             self._end_wait(pop)
 
@@ -80,13 +81,13 @@ class WaitingPops:
             self._end_wait(self.pops[0])
 
     def on_disconnected(self, member: int) -> None:
-        """Take nothing for a node that may have crashed."""
+        """Fail the waiting pops of `member`, which may have crashed, so that no elements are popped for it."""
         for pop in [pop for pop in self.pops if pop.sender == member]:
             self.pops.remove(pop)
             pop.request.answer(_DISCONNECTED)
 
     def _serve(self, key: bytes) -> None:
-        """Run the oldest pop of `key`. If it leaves elements, its own write calls the next."""
+        """Run the oldest waiting pop of `key`. If elements remain, that pop's write triggers the next pop."""
         pop = self.first_for(key)
         if pop is not None:
             self.pops.remove(pop)

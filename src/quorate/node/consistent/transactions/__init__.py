@@ -1,8 +1,8 @@
 """Transactions over several `conflicts=none` keys, and the snapshots and checks that keep them atomic.
 
 Read `values.transactions.protocol` first, then `committer`. `recovery` finishes the transactions of other coordinators.
-`interface.snapshots` serves exports. `values.transactions.traces` leads to the checks that run when replicas are lost.
-Invariants:
+`interface.snapshots` serves exports. For the checks that run when replicas are lost, start with
+`values.transactions.traces`. Invariants:
 - One write of one key, the *primary*, decides a transaction, so any node can finish or abort it.
 - A transaction never waits for another while it holds *intents*, its pending writes in the other keys.
 - With `sync_transactions`, a step is synced before any step on another key relies on it.

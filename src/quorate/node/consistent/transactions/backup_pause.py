@@ -7,8 +7,8 @@ these stages:
 
 1. `drain`: no commit begins, and those in flight finish. Few intents remain to block other requests.
 2. `freeze`: the node accepts no change of an intent or commit record, and finishes those in progress.
-3. `seal`, just before the copy: its storage gets all that its groups have accepted. From now on it accepts no
-   transaction even from a leader that the command missed.
+3. `seal`, just before the copy: the node applies all entries that its groups have accepted. From now on it accepts no
+   transaction, even from a leader that the command did not reach.
 4. `end`, when all have made their copies.
 
 A pause expires unless it is renewed. If backups overlap, it lasts until the last one ends. `interface.snapshots` pause

@@ -1,7 +1,7 @@
 """Names the keys that hold the replies to this node's batches (`node.consistent.groups.batches`).
 
-A batch key must be in the batch's group, so that one entry has both the writes and their completion record. Each
-unanswered batch has its own, so a batch that waits holds up no other, and a key keeps the replies of only one.
+A batch key must be in the batch's group, so that one entry has both the writes and their completion record. Each batch
+in flight has its own key, so a waiting batch delays no other, and a key stores the replies of only one batch.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class BatchKeys:
         self._known: dict[tuple[bytes, Group, int], bytes] = {}
 
     def beside(self, used: KeyName, group: Group, slot: int) -> KeyName:
-        """Return a batch key in the bucket of `used`, a key of `group`."""
+        """Return the batch key for `slot` that belongs to `group`. It is in the same bucket as `used`."""
         bucket, version = used[0], self._node.view.version
         if version != self._version or len(self._known) >= _KNOWN_MAX:
             self._version, self._known = version, {}
@@ -36,7 +36,8 @@ class BatchKeys:
         return bucket, name
 
     def _search(self, bucket: bytes, group: Group, slot: int) -> bytes:
-        """Try about as many names as the bucket has groups. If a new ring has no such group, the leader declines."""
+        """Try key names until one hashes to `group`. If a new ring has no such group, the last name is returned, and
+        the leader declines the batch."""
         node = self._node
         view = node.view.bucket(bucket)
         for number in range(min(SLOTS, 16 * len(view.placements))):

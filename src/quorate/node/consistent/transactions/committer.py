@@ -1,5 +1,5 @@
-"""Coordinates a transaction (`values.transactions.protocol`): stores *intents* (pending writes), commits at the
-*primary* key, cleans up.
+"""Coordinates a transaction (`values.transactions.protocol`): stores its *intents* (pending writes), commits it by
+writing its *primary* key, and then applies the intents.
 
 The commit leaves a *commit record* in the primary. The coordinator never waits for another transaction: if one holds a
 key, the coordinator discards its own intents, and the data layer retries.
@@ -131,7 +131,8 @@ class Committer:
         return min(limits.COMMIT_MS_MAX + more_ms, self.completion_records_last_ms())
 
     def group_for(self, keys: Sequence[KeyName]) -> Group:
-        # A paused program would hold up even a command on one key, which a backup need not stop.
+        # Run no programs during a backup's pause. They would have to wait, even for single-key commands that a backup
+        # need not stop.
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
             return ()
         return self._one_round.group_of([self._live(key) for key in keys])
@@ -147,7 +148,8 @@ class Committer:
             traffic.countdown -= 1
             if traffic.countdown <= 0:
                 traffic.sample(bucket, key, writes)
-        traffic.countdown += 1  # The router counts the put, whose key is of no interest.
+        # Offset the router's count of the batch's put, so that the hot-key report samples only clients' keys.
+        traffic.countdown += 1
         used = next((key for key, writes in uses if writes), uses[0][0])
         holder = self._batch_keys.beside(self._live(used), group, slot)
         step = Step(RUN_BATCH, lease_ms=limits.POP_WAIT_MS if waits else 0, puts=_encode(batch))
@@ -252,7 +254,7 @@ class Committer:
             reply(result)
 
     async def _abort(self, intent: Intent) -> None:
-        """Abort a large transaction whose intents have stayed. Others would wait for it until its time is up."""
+        """Abort a large transaction whose intents were not discarded, so that others need not wait for its timeout."""
         for _ in range(intent.patience_ms // _ABORT_RETRY_MS):
             if await self._backup_pause.outside(partial(ask_primary, self._node, intent, ABORT)) is not None:
                 return

@@ -1,4 +1,4 @@
-"""Keeps members that have lost their disks together from serving half a transaction.
+"""Prevents members that lost their disks at the same time from serving a half-applied transaction.
 
 A member that restarts with an empty store is *emptied*, and stores a *note* of that. It asks the others whether they
 are emptied too, and for their *traces*: which buckets have had multi-key transactions. A bucket is *affected* if it may
@@ -166,8 +166,8 @@ class EmptiedCheck(Component):
                 self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _relevant_losses(self, lost: LostDisks) -> LostDisks:
-        """Return `lost` without what cannot matter: traces that appeared, and members that fell silent, after a check
-        that all members answered."""
+        """Return `lost` without the changes since the last check that all members answered. Unless another disk was
+        lost, newer traces and newly silent members cannot matter."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
         if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():

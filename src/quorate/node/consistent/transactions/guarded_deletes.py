@@ -1,7 +1,7 @@
 """Deletes the keys of a listing in one entry, unless their group has appended any other entry since the listing began.
 
-That makes the listing and the deletes one transaction, which even a new key aborts. A flush of a small, idle database
-uses it instead of a ring change, which costs several times as much (`data.flush`).
+That makes the listing and the deletes one transaction, which any write aborts, even of a new key. A flush of a small,
+idle database uses it instead of a ring change, which costs several times as much (`data.flush`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from quorate.values.transactions.protocol import COMMIT_ALL, CommitRequest, Comm
 
 
 class GuardedDeletes:
-    """`values.transactions.protocol.Transactions` describes the methods."""
+    """Deletes listed keys atomically. `values.transactions.protocol.Transactions` describes the methods."""
 
     def __init__(self, node: NodeContext, groups: Groups, one_round: OneRoundCommits, pause: BackupPause) -> None:
         self._node = node

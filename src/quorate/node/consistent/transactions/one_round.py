@@ -38,7 +38,7 @@ class OneRoundCommits:
         label: Callable[[PutRequest], tuple[PutRequest, Callable[[], None]]],
         inquiry: Callable[[PutRequest], PutRequest],
     ) -> None:
-        """`label` and `inquiry` are those of `values.transactions.protocol.Transactions`."""
+        """`label` numbers a put, and `inquiry` asks for its outcome (`values.transactions.protocol.Transactions`)."""
         self._node = node
         self._groups = groups
         self._label = label
@@ -80,7 +80,8 @@ class OneRoundCommits:
         return replace(primary, step=Step(COMMIT_ALL, ticket=request.ticket, puts=puts))
 
     async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
-        if put.delivery is not None:  # The caller has labelled the commit, and resolves an unknown outcome itself.
+        # The caller has numbered the commit already, and resolves an unknown outcome itself.
+        if put.delivery is not None:
             return self._result(request, put, await send(self._node, put))
         put, close = self._label(put)
         answer = await send(self._node, put)

@@ -40,7 +40,8 @@ from quorate.values.transactions.protocol import (
 
 CHECK_INTERVAL_MS: Final = 1_000
 _CHECKED_KEYS_PER_MS: Final = 25
-"""The check visits every intent, so it runs less often in a large transaction. Blocked requests do not need it."""
+"""The interval of the background check grows by 1 ms for this many open keys, because it visits every intent. Blocked
+requests do not wait for this check."""
 _ASK_AFTER_MS: Final = 4
 """Wait this long before asking the primary, because a healthy coordinator usually resolves its intent sooner."""
 _ASK_INTERVAL_MS_MAX: Final = 50
@@ -57,8 +58,8 @@ class Recovery:
         self._open = node.storage.registers.open
         self._keys_being_unblocked: set[bytes] = set()
         self._seen_ms: dict[tuple[int, bool], float] = {}
-        """(transaction, False) → when the background check first saw one of its intents. True is for its commit
-        record."""
+        """When the background check first saw a transaction's intent, under (transaction, False), or its commit record,
+        under (transaction, True)."""
         self._final_verdicts: dict[int, int] = {}
         """The outcomes of recent large transactions, whose commit records are too large to read for each intent."""
         lock_table.on_blocked = self._on_blocked

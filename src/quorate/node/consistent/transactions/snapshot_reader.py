@@ -4,8 +4,8 @@ was taken.
 All replicas of a key are asked, and a majority must answer. A member that fails once is not asked again.
 
 If only a minority has accepted a transaction's commit, two reads could disagree on whether it committed. So the reader
-caches the first copies that it gets of the key with that commit, and judges all of the transaction's keys by them. It
-also caches the copies of a large key that is read in parts.
+caches the first copies that it gets of the key that holds the commit record, and judges all of the transaction's keys
+by them. It also caches the copies of a large key that is read in parts.
 """
 
 from __future__ import annotations

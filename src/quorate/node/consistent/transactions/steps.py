@@ -63,7 +63,8 @@ async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: 
 
 
 def _may_repeat(request: PutRequest, failure: Failure) -> bool:
-    """An unconditional intent must be sent only once: a late copy could be stored and applied a second time."""
+    """True if a failed step may be sent again. An unconditional intent that may have arrived must not be: a late copy
+    could be stored and applied a second time."""
     if failure.kind not in ("unknown", "unavailable") or failure.code is Code.BUCKET_REPLACED:
         return failure.kind == "overloaded"
     return bool(request.condition) or (request.step is not None and request.step.action in (APPLY, DISCARD))

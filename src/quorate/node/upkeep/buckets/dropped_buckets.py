@@ -50,8 +50,8 @@ class DroppedBuckets(Component):
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
         self._last_pass_versions = (0, 0)
-        """Two ring versions, as of the last complete pass: `BucketEpochs.changed` and `NodeView.drained_version`. A new
-        pass begins when either changes."""
+        """Two ring versions, as of the last complete pass: that of the latest bucket deletion, and the one up to which
+        all members had finished their transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
         self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._progress)
         serve(self._peers, DroppedAsk, self._answer)
