@@ -1,4 +1,4 @@
-"""Every series that a node exports, declared once: its name, its meaning, where it is read, and what to do about it.
+"""Declares every metric that a node exports: its name, its meaning, how to read it, and advice for operators.
 
 The scrape and docs/reference/metrics.md (`make docs`) both come from this table. A series is read only during a scrape,
 so it adds no cost to requests.
@@ -64,7 +64,7 @@ class Series(msgspec.Struct, frozen=True):
     read: Read
     labels: tuple[str, ...] = ()
     advice: str = ""
-    """Advice for the manual: which values indicate a problem, and what to do. Alerts have theirs in the runbook."""
+    """Text for the docs: which values indicate a problem, and what to do. The runbook has the advice for alerts."""
 
 
 def _single_sample(value: Callable[[Facts], float | None]) -> Read:
@@ -116,8 +116,8 @@ def _regions(value: Callable[[dict[str, Any]], float | None]) -> Read:
 
 
 def _lag_s(behind: dict[str, Any]) -> float | None:
-    """Return a region's replication lag. Queued writes count if there are any, as they are older than those in
-    flight."""
+    """Return a region's replication lag. If hints are queued for it, their age counts too, because they are older than
+    the writes in flight."""
     delay_s = None if behind["delay_ms"] is None else behind["delay_ms"] / 1000
     return max(behind["hints_s"], delay_s or 0.0) if behind["hints"] else delay_s
 

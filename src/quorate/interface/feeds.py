@@ -60,7 +60,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     positions: Positions
     """The position in each member's list. A member that is missing here is read from the beginning."""
     ahead: Positions = {}
-    """How far incomplete pages have read. They may skip keys, so the next complete page resumes at `positions`."""
+    """The positions reached by pages for which too few replicas answered. Such pages may skip keys, so the next
+    complete page resumes at `positions`."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
@@ -70,7 +71,7 @@ class FeedRequest(msgspec.Struct, frozen=True):
     """The most entries that each member returns. With 0, members return only the end of their lists."""
     timeout_ms: int = 0
     partial: bool = False
-    """True to accept lists that cover too few replicas of some partition."""
+    """True to accept the result even if too few replicas of some partition have answered."""
 
 
 class FeedList(NamedTuple):
@@ -81,7 +82,7 @@ class FeedList(NamedTuple):
     """The position from which to read next."""
     more: bool
     incomplete: bool = False
-    """True if all lists together cover too few replicas of some partition."""
+    """True if too few replicas of some partition have returned a list, so changes may be missing."""
 
 
 def encode_cursor(cursor: Cursor) -> str:
@@ -112,7 +113,8 @@ def advance_cursor(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes],
 
 
 class Repeats:
-    """Remembers a hash of each recently delivered key and value, to skip the same change in other replicas' lists."""
+    """Remembers a hash of each recently delivered key and value, so that a change is delivered once even if several
+    replicas list it."""
 
     def __init__(self) -> None:
         self._states: dict[bytes, bytes] = {}

@@ -60,7 +60,7 @@ class EntriesPage(msgspec.Struct, frozen=True):
     rest: IndexRange | None
     """The part of the range that has not been listed, or None if this was the last page."""
     members: Sequence[int] = ()
-    """The members whose lists were merged."""
+    """The members whose answers were merged into this page."""
     incomplete: bool = False
 
 

@@ -28,7 +28,7 @@ MAY_FOLLOW: dict[str, tuple[str, ...]] = {
 
 
 class LocalNode(msgspec.Struct, frozen=True):
-    """One node of this machine."""
+    """The name and state of a node that runs on this machine."""
 
     name: str
     state: LocalState
@@ -59,8 +59,8 @@ class LocalControl(Protocol):
 
 
 class Order(msgspec.Struct, frozen=True):
-    """A request from `quorate.local()` to its supervisor. The first request is `start`, and only that one uses the
-    later fields.
+    """A request from `quorate.local()` to its supervisor. The first request is `start`, and only `start` uses the
+    fields from `parent` on.
     """
 
     id: int

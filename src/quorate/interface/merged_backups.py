@@ -1,13 +1,14 @@
 """Decides which records of a backup may be merged with what the cluster holds.
 
-A merge keeps any version that the other record's vector clock does not cover, as a missed write. That is wrong for a
-key that had `conflicts=none` in the backup or in the cluster, whatever its bucket has now:
+A merge keeps any version that the other record's vector clock does not cover, because it looks like a write that the
+other side missed. That is wrong for a key that had `conflicts=none`, in the backup or in the cluster, whatever its
+bucket's mode is now:
 
 - The backup can hold a Paxos proposal that was never decided. No later write covers it, not even a delete.
 - Such a key drops old actors from its clock (`registers.prune_clock`), so their overwritten values look new.
 
 Such a record is therefore never combined with another, and only replaces a version that it descends from. The restoring
-node decides this from the copies of all replicas, because any one may be behind.
+node decides this from the copies of all replicas, because a single replica may be out of date.
 
 `outcome_of` classifies what the merge did to a key.
 """

@@ -4,8 +4,9 @@ Each key is replicated on its own. So a `conflicts=none` bucket can lose some wr
 Multi-key transactions leave a flag, a *trace*, on their keys (`values.transactions.traces`).
 
 A bucket is *affected* if it loses writes and has a trace. That holds even if all its replicas are removed, because
-former replicas may have copies. A bucket with the trace of a transaction across buckets is affected if any
-`conflicts=none` bucket loses writes. A bucket whose traces are unknown is assumed to have such a trace.
+former replicas may have copies. A bucket that took part in a transaction across buckets is affected if any
+`conflicts=none` bucket loses writes. If a bucket's traces are unknown, it is assumed to have taken part in such a
+transaction.
 
 Members that have lost their disks (*emptied* members, `LostDisks`) count like members that are removed by force.
 """
@@ -64,9 +65,9 @@ class LostDisks(NamedTuple):
     """What one member knows about the members that have lost their disks."""
 
     emptied: Mapping[int, int] = {}
-    """Member → a ring version at which its disk was already lost."""
+    """Maps each member that lost its disk to a ring version at which the disk was already lost."""
     version: int = 0
-    """`exposure` examines the disk losses up to this ring version, each together with all losses that came after it."""
+    """The latest ring version whose disk losses `exposure` examines. Each loss is combined with all later losses."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
     """The members that did not answer, so their traces are missing from `notes`."""
@@ -130,8 +131,8 @@ def some_listed(names: Sequence[bytes]) -> str:
 def moves_any(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
-    """True if a `conflicts=none` bucket changes its replicas or `conflicts`, and has keys from ring `version` or
-    earlier.
+    """True if a `conflicts=none` bucket is changing its replicas or its `conflicts` mode, and has keys that date from
+    ring `version` or earlier.
 
     New replicas would then serve those keys, although they may hold half a transaction. Only the buckets in `names` are
     checked, or all if it is None.

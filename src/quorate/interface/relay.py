@@ -10,4 +10,5 @@ from quorate.base.failure import Failure
 
 class Relay(Protocol):
     def send(self, name: str, command: list[bytes], reply: Callable[[bytes | Failure], None]) -> None:
-        """Have the member `name` run `command`, and pass its encoded reply to `reply`. The caller checks the rights."""
+        """Have the member `name` run `command`, and pass its encoded reply to `reply`. The caller must check the user's
+        permissions."""

@@ -1,8 +1,8 @@
 """Snapshots of a `conflicts=none` bucket, in which every transaction is whole or absent. `quorate export` reads them.
 
-Transactions pause while each member *pins* its store, which freezes a view of it
-(`node.consistent.transactions.snapshot_service`). A reader takes each key's latest copy in a majority of the pins, and
-resolves unfinished transactions from the same pins.
+Transactions pause while each member takes a *pin*, a point-in-time view of its store
+(`node.consistent.transactions.snapshot_service`). A reader uses each key's latest copy among the pins of a majority of
+its replicas, and resolves unfinished transactions from the same pins.
 """
 
 from __future__ import annotations
@@ -23,19 +23,20 @@ SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After a pause of transactions, a member allows no new pause for this many times that pause's length."""
+"""After pausing transactions, a member refuses a new pause for the last pause's length times this factor."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A reply to `SnapshotRead` ends once it has this many bytes, or `SNAPSHOT_ROWS_MAX` rows."""
 
 # The stages of a `node.consistent.transactions.messages.SnapshotStep`.
 DRAIN: Final = 1
-"""Begin no commit, and wait for those in flight."""
+"""In this stage, members start no new commits, and wait for the running ones to finish."""
 FREEZE: Final = 2
-"""Refuse the steps of transactions. Only needed if some commit was still running when `DRAIN` timed out."""
+"""In this stage, members refuse all steps of transactions. It is needed only if a commit was still running when `DRAIN`
+timed out."""
 PIN: Final = 3
 RESUME: Final = 4
-"""End the pause, and report whether any transaction may have run during it."""
+"""In this stage, members end the pause, and report whether any transaction may have run during it."""
 RENEW: Final = 5
 CLOSE: Final = 6
 

@@ -188,7 +188,7 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 
 
 class MovedCopy(Protocol):
-    """The new key that a move, such as RENAME, writes. Other regions must store it before the old key is removed."""
+    """The target key of a move such as RENAME. Other regions must store it before the source key is removed."""
 
     w: int
     """How many replicas must acknowledge the new key, not counting fallbacks. It is 0 in a `conflicts=none` bucket."""
@@ -198,7 +198,7 @@ class MovedCopy(Protocol):
 
 
 class HistoryBounds(NamedTuple):
-    """The limits on what a read can prove about a key's earlier writes."""
+    """The limits within which a read can show whether an earlier write to a key has taken effect."""
 
     grace_ms: int
     """A delete older than this may be undetectable, because its tombstone may have been purged."""
@@ -233,7 +233,8 @@ class KeyStore(Protocol):
         """Wrap a pop or GETDEL and its reply callback, so that it removes nothing once its client has disconnected."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
-        """How far a read of this key can be trusted to show whether a retried write has already taken effect."""
+        """Return the limits within which a read of this key can show whether a retried write has already taken
+        effect."""
 
     def transactions(self) -> Transactions:
         """The interface for changing several keys atomically."""
@@ -311,10 +312,10 @@ class ClusterAdmin(Protocol):
     def flush_buckets(
         self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()
     ) -> None:
-        """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` are the exceptions to
-        `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard`). Unlike `delete_buckets`, it keeps staged
-        or previous contents (`change_bucket_epoch`), and for an always-writable bucket it needs all members. A failure
-        means that nothing was deleted, unless it is `unknown`.
+        """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` lists buckets to exclude
+        from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard`). Unlike `delete_buckets`, this keeps
+        a bucket's staged and previous contents (`change_bucket_epoch`), and it needs all members if a bucket is always
+        writable. A failure means that nothing was deleted, unless its kind is `unknown`.
         """
 
     def bucket_epoch(self, bucket: bytes) -> int:
@@ -432,11 +433,11 @@ class ClusterAdmin(Protocol):
         """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
-        """Make sure that this node's ring is up to date. Replies with None once this node has every ring that a
-        majority had when the call began, and a majority has this node's ring."""
+        """Make sure that this node's ring is up to date. Replies with None once this node's ring is at least as new as
+        any that a majority had when the call began, and a majority has this node's ring."""
 
     def lacking(self) -> str:
-        """Why clients should use another node for now, or empty if this one is ready
+        """Return the reason why this node is not ready for clients, or an empty string if it is ready
         (`node.admin.reports.readiness`)."""
 
 
@@ -462,7 +463,7 @@ class Indexes(Protocol):
 
 
 class Store(KeyStore, ClusterAdmin, Protocol):
-    """One node, with all its interfaces."""
+    """The complete API of a node: key operations, cluster administration, indexes and snapshots."""
 
     @property
     def indexes(self) -> Indexes: ...

@@ -4,8 +4,8 @@ A put can arrive through repair, or inside a later increment, before its own mes
 the replica must decide which *elements* (fields, members or counters) were written before the put. Timestamps may be
 skewed, so it uses the remembered vector clock (`values.plain.second_round`).
 
-If it remembers none, the replica reports the elements to the put's coordinator. That node removes them, or, if they may
-be newer than the put, reports the put's outcome as unknown.
+If it has not remembered the clock, the replica reports the elements to the put's coordinator. That node removes them,
+or, if they may be newer than the put, reports the put's outcome as unknown.
 """
 
 from __future__ import annotations
@@ -32,14 +32,15 @@ def _shows_race(known: VersionVector, theirs: Record) -> bool:
 
 
 class Arrivals:
-    """A bounded in-memory table of earlier clocks. When the newer half is full, the older half is dropped."""
+    """Keeps the vector clocks that keys had before recent puts, in a bounded table in memory. When the newer half is
+    full, the older half is dropped."""
 
     def __init__(self) -> None:
         self._clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
-        """The keys where a put was concurrent with other writes, and may still overwrite them
+        """The keys on which a put has raced with other writes, which it may still overwrite
         (`node.available.merging.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
         """Returns True while this node is still copying the key from other replicas. No clock is remembered then,

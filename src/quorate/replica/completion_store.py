@@ -36,7 +36,7 @@ class _Row(NamedTuple):
 
 
 class CompletionStore:
-    """The recent completion records. There are none, except in the minutes after a failure or membership change."""
+    """Holds the recent completion records. They exist only in the minutes after a failure or membership change."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports
@@ -71,7 +71,7 @@ class CompletionStore:
             self.save_completeness()
 
     def save_completeness(self) -> None:
-        """Store the time since which no record is missing. Raises `StorageError`."""
+        """Store the time since which no completion record has been lost. Raises `StorageError`."""
         if not self._is_saved:
             self._ports.engine.write([(Space.META, _COMPLETE_KEY, self._complete_document())])
             self._is_saved = True
@@ -94,8 +94,8 @@ class CompletionStore:
             self._commits.put_meta(_COMPLETE_KEY, self._complete_document())
 
     def records_about(self, key: bytes, names: Set[bytes], since_ms: float) -> list[CompletionRecord]:
-        """The records of `key` since `since_ms` that may concern the elements `names`, or replace an earlier attempt's
-        record."""
+        """Return the completion records of `key` since `since_ms` that may concern the elements `names`. Also return
+        the records of repeated attempts, because each replaces an earlier record."""
         found = []
         for row in reversed(self._by_key.get(key, ())):
             if row.since_ms < since_ms:

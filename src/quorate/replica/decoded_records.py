@@ -15,13 +15,13 @@ from quorate.dynamo.versions.record import Record, decode_record
 from quorate.values.pages.layout import is_paged
 
 LARGE_BYTES: Final = 256
-"""The encoded size from which a record is cached."""
+"""The minimum encoded size of a record that is worth caching."""
 KEPT_BYTES_MAX: Final = 4 * MIB
 """The limit on the encoded size of all cached records. A single record may exceed it. Decoded records take about 7
 times as much memory."""
 
 Version = tuple[bytes, Record]
-"""A record, encoded and decoded."""
+"""A pair of a record's encoded bytes and its decoded form."""
 Versions = tuple[Version, ...]
 """The last two versions of one key. During a write, reads can find either the old or the new record."""
 

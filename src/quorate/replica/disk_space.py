@@ -1,4 +1,5 @@
-"""Watches the free disk space, and makes the node read-only before the disk fills: a failed write needs a restart.
+"""Watches the free disk space, and makes the node read-only before the disk fills. After a failed write, the node would
+have to be restarted.
 
 The *reserve* is the space that the storage engine needs for flushes and compactions. There are two stages:
 1. Close to the reserve, the node coordinates no write that adds data, but still stores what other coordinators send. So
@@ -30,7 +31,7 @@ AMPLE_BYTES: Final = 16_384 * MIB
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
 DELETES_SHARE: Final = 0.01
-"""Room for deletes: the node refuses new data when this fraction of the disk is left before it must stop all writes."""
+"""The fraction of the disk that is kept for deletes. New data is refused this much earlier than all other writes."""
 
 log = logging.getLogger("quorate.storage")
 

@@ -1,8 +1,8 @@
 """The rules for *late writes*: writes that a cut-off member acknowledges after the others have deleted or replaced the
 bucket. They land in an outdated *epoch*, or generation, of the bucket (`metadata.bucket_epochs`).
 
-A single node must accept a write with w=1, and the others cannot tell it from a node that is down. So a bucket may be
-deleted or replaced while one member of a region is away, and that member rescues its own late writes.
+With w=1, a node accepts writes even while it is cut off, and the others cannot tell it from a node that is down. A
+bucket may be deleted or replaced while one member of a region is away, so that member must rescue its own late writes.
 
 Before a write with w=1, a member checks for *contact*: a recent answer from another member of its region. The command
 that deletes or replaces a bucket delays its reply until the absent member's contact has expired. So only writes without
@@ -12,10 +12,11 @@ The member records each period of lone writes (a *span*). It makes them under a 
 from its earlier writes (`replica.lone_spans`). When contact returns, it copies them from outdated epochs into the
 current ones, as concurrent writes (`node.upkeep.buckets.late_writes`).
 
-It skips a span that certainly ended before the bucket changed. That test compares durations, so clocks need not agree.
-In doubt the writes are copied, just as writes survive a DEL that did not see them.
+The member skips a span that certainly ended before the bucket changed. This test compares durations, so clocks need not
+agree. If the order is uncertain, the writes are copied, just as a write survives a concurrent DEL.
 
-Two absent members could acknowledge writes together, so the command is then refused (`could_acknowledge`).
+Two absent members could acknowledge writes together, so in that case the bucket cannot be deleted or replaced
+(`could_acknowledge`).
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 
 CONTACT_MS: Final = 700
-"""A member counts as in contact for this long after sending a request that another member has answered."""
+"""When another member answers a request, the sender is *in contact* until this long after it sent the request."""
 REPLY_DELAY_MS: Final = 800
 """How long a command that deletes or replaces a bucket delays its reply if a member is away. This exceeds `CONTACT_MS`,
 so the absent member's contact has run out by the reply."""
@@ -73,7 +74,7 @@ class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
 
 
 def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
-    """One span that covers all `spans`, which must be ordered by their beginnings."""
+    """Merge `spans`, which must be sorted by start time, into one span that covers them all."""
     return replace(
         spans[-1],
         first_actor=min(one.first_actor for one in spans),

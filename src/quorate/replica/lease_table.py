@@ -1,29 +1,31 @@
 """The rules of quorum leases, and the table in which a replica keeps those it has granted.
 
-A key can have two coordinators whenever a replica leaves, returns or seems slow, because each node chooses one by its
-own view. A command that depends on the old value therefore acquires a lease from a majority of the replicas before it
-reads, and ends it when a majority has its write (`node.available.leases.quorum_lease`). Any two majorities overlap, so
-the next holder reads that write. A lease's *mode* decides which other leases it excludes.
+A key can have two coordinators whenever a replica leaves, returns or seems slow, because each node chooses the
+coordinator from its own view of the cluster. A command that depends on the old value therefore acquires a lease from a
+majority of the replicas before it reads, and ends it when a majority has its write
+(`node.available.leases.quorum_lease`). Any two majorities overlap, so the next holder reads that write. A lease's
+*mode* decides which other leases it excludes.
 
 A grant expires, because its holder may have died. But the holder may only be paused, and write later. Two rules fence
 that write:
-- It must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their writes
-  under last-write-wins.
-- It is acknowledged only if the lease was held throughout.
+- The write must have an HLC time before `Grant.until`, and later holders write after that time. So it loses to their
+  writes under last-write-wins.
+- The write is acknowledged only if the lease was held throughout.
 
 The oldest refused request is granted next, or a busy coordinator would keep the key forever.
 
 A command that *takes* data (a pop, GETDEL, or a *move* such as RENAME) fails without a lease, because two clients could
 get the same data. With several regions it also needs a lease in the first region that stores the key
-(`node.available.leases.first_region`). So does a GETSET that turns out to read and reset a counter.
+(`node.available.leases.first_region`). The same applies to a GETSET that finds a counter, and so resets it.
 
 A lease that expires, or whose write fails, may leave a pop or GETDEL *in doubt*: its data may or may not be removed.
 Later holders then list what they take in *completion records* (`values.crdt.takes`).
 
 Grants are kept in memory, so a restarted node grants nothing for `HOLD_MS`.
 
-Two simpler designs fail. Handing keys back when a node returns misses a paused node, which does not know that it was
-away. Redoing a write that proves to be concurrent could discard the other write, which may already be acknowledged.
+Two simpler designs fail. An explicit handover of keys to a returning node fails if that node was only paused, because
+it does not know that it was away. Redoing a write that proves to be concurrent could discard the other write, which may
+already be acknowledged.
 """
 
 from __future__ import annotations
@@ -34,21 +36,22 @@ from quorate.base.failure import Code
 from quorate.values.crdt.takes import COMPLETIONS_KEPT_MS
 
 WRITE: Final = 0
-"""The mode for a write that `needs_lease`."""
+"""The lease mode for a write that depends on the old value (see `needs_lease`)."""
 MOVE: Final = 1
-"""The mode for the lock of RENAME, SMOVE or a …STORE command (`node.available.leases.move_locks`)."""
+"""The lease mode that locks the keys of RENAME, SMOVE or a …STORE command (`node.available.leases.move_locks`)."""
 EXPIRE: Final = 2
-"""The mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the value with
-its old TTL. Other writes merge with the change."""
+"""The lease mode for a change of a string's TTL. It excludes only `MOVE`, because a concurrent move could copy the
+value with its old TTL. Other writes merge with the change."""
 TAKE: Final = 3
-"""The mode for a command that takes data from a key stored in several regions. The first region grants it."""
+"""The lease mode for a pop, GETDEL or move on a key that is stored in several regions. The first of those regions
+grants it."""
 _EXCLUDED_MODES: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,))
-"""For each mode, the modes that it excludes."""
+"""For each lease mode, the modes that cannot be granted on the same key at the same time."""
 
 HOLD_MS: Final = 200
 """The shortest time for which a grant excludes other holders."""
 NEXT_MS: Final = 60
-"""How long a refused request keeps its place in the line."""
+"""How long a refused request keeps its place in the queue for the lease."""
 FIRST_REGION_ROUND_TRIPS: Final = 8
 """Round trips added to the timeout of a command that needs a `TAKE` lease: three for the command itself, and the rest
 for waiting in line."""
@@ -62,7 +65,8 @@ class Grant:
     """One request for a lease at one replica, which has granted or refused it."""
 
     def __init__(self, member: int, number: int, key: bytes, mode: int, since_ms: int, until: int) -> None:
-        """`since_ms`: the Unix time when the command began to wait. `until`: its write's latest HLC time."""
+        """`since_ms` is the Unix time when the command began to wait. `until` is the latest HLC time that its write may
+        have."""
         self.member = member
         self.number = number
         self.key = key
@@ -80,7 +84,7 @@ class LeaseTable:
 
     def __init__(self) -> None:
         self._all: dict[tuple[int, int], Grant] = {}
-        """All requests by member and number, oldest first."""
+        """All lease requests, by the requesting member and the request's number, oldest first."""
         self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
         """All requests, grouped by key and mode."""
         self._refused: dict[tuple[bytes, int, int], Grant] = {}
@@ -88,7 +92,8 @@ class LeaseTable:
         self.expired_until = 0
         """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
         self._in_doubt: dict[bytes, float] = {}
-        """For each key with a pop or GETDEL in doubt, until when it needs completion records. Oldest first."""
+        """Maps each key with a pop or GETDEL of unknown outcome to the time until which lease holders must write
+        completion records. The oldest key comes first."""
         self._all_in_doubt_ms = float("-inf")
 
     def grants(self, asked: Grant, hold_ms: float, now_ms: float, round_trip_ms: float = 0.0) -> bool:
@@ -133,7 +138,8 @@ class LeaseTable:
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
     def suspect_all(self, since_ms: float) -> None:
-        """Treat all keys as in doubt, because this node does not know how the leases before `since_ms` ended."""
+        """Assume that any key may have a pop or GETDEL in doubt, because this node does not know how the leases before
+        `since_ms` ended."""
         self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
@@ -153,8 +159,8 @@ class LeaseTable:
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
         moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
-            # This write skips the line, or it would deadlock: the line waits for its member's `MOVE`, which waits for
-            # it.
+            # Let this write skip the queue, to avoid a deadlock: the queued requests wait for this member's `MOVE`
+            # lease, and the move waits for this write.
             return [one for one in found if one.is_granted]
         return found
 

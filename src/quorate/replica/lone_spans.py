@@ -42,7 +42,8 @@ class LoneSpans:
         return bool(self._spans or self._spans_being_copied)
 
     def holds(self, key: bytes) -> bool:
-        """True if this key's record and hints must stay: its bucket was replaced, and they may hold lone writes."""
+        """True if this key's record and hints must be kept, because its bucket was replaced and they may hold lone
+        writes that have not been copied yet."""
         return self.exist and self._view.is_retired(key)
 
     def record_write(self) -> None:

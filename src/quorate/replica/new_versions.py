@@ -1,8 +1,8 @@
 """Builds the new record for a put, a retry, or a write of a collection's *elements*, on the coordinator.
 
-This extends `dynamo.store.new_versions`. A put with a context leaves the elements that the context does not cover,
-even under last-write-wins. A *second round* repeats a put to replace versions that replicas report
-(`values.plain.second_round`). A write *ends* another by listing its id, which hides its retries
+This extends `dynamo.store.new_versions`. A put with a context keeps the elements that the context does not cover, even
+under last-write-wins. A *second round* repeats a put to replace versions that replicas report
+(`values.plain.second_round`). A write *ends* an earlier write by listing that write's id, which hides any retries of it
 (`values.versions.attempts`). A record's *marker* is the oldest actor that this node may reuse for the key
 (`dynamo.versions.actor`).
 """
@@ -85,8 +85,8 @@ from quorate.values.versions.retention import time_of_retry
 from quorate.values.versions.write_rules import HEALTHY, Rules
 
 FirstRound = tuple[bytes, Context, Record | None]
-"""What a second round needs from the first: the encoded record that was sent, a context covering the versions that
-replicas reported, and a record that removes any large collections among those
+"""What a put's second round needs from its first: the encoded record that was sent, a context that covers the
+conflicting versions which replicas reported, and a record that removes any large collections among those versions
 (`values.collections.conflicts.reset_of`)."""
 
 _NO_TOTALS: Final = (
@@ -115,7 +115,8 @@ class Redo:
 def _result_with_siblings(
     old: Record | None, new: Record, actor: Actor, replaced: VersionVector, name: int, since: int
 ) -> PutResult:
-    """The result of a put that leaves other siblings or elements. Raises `CallerError` for too many siblings."""
+    """Build the result of a put after which the record still has other siblings or elements. Raises `CallerError` for
+    too many siblings."""
     limit_siblings(old, new)
     own = next(sibling for sibling in new.siblings if sibling.actor == actor)
     return PutResult(context_after_put(new, replaced, own, name, since), len(new.siblings))
@@ -163,7 +164,8 @@ def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -
 
 
 def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
-    """`new`, without the ids of old retries in the `ended` list of its sibling `dot` (`values.versions.retention`)."""
+    """Return `new` with the ids of old retries dropped from the `ended` list of the sibling `dot`
+    (`values.versions.retention`)."""
     siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
     return Record(new.clock, siblings, new.elements)
 
@@ -178,8 +180,8 @@ def _with_elements(
     event: tuple[Actor, int, int],
     rules: Rules,
 ) -> Record:
-    """The put's record `new`, plus the elements and expired strings of `old` that stay. It also records how much of
-    each counter the put removes (`values.crdt.sums`)."""
+    """Add to the put's record `new` those elements and expired strings of `old` that survive the put. Also record how
+    much of each counter the put removes (`values.crdt.sums`)."""
     actor, time, now_ms = event
     dot, before = (actor, new.clock[actor]), () if old is None else old.elements
     if old is not None and keeps_elements is not None:
@@ -198,7 +200,8 @@ def _has_replaced_all(here: Record, told: Context) -> bool:
 
 
 def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
-    """Link the new value in `made` to the write whose TTL it keeps (`values.versions.expiry_origins`)."""
+    """Record in the new value of `made` which earlier write its TTL was inherited from
+    (`values.versions.expiry_origins`)."""
     record = decode_record(made[1])
     new = winner(record.siblings)
     siblings = [one.with_origin(kept.origin, kept.stamp or ()) if one is new else one for one in record.siblings]
@@ -317,7 +320,8 @@ class NodeVersions(NewVersions):
     def _repeat_result(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
     ) -> Coordinated:
-        """Answer a retry whose value this replica already holds, as the sibling `done`.
+        """Answer a retry of a write that this replica has already applied. `done` is the sibling that the write
+        created.
 
         Earlier attempts may still arrive with other dots. So `done` gets its own operation id added to `ended`. Any
         write that replaces `done` inherits that list, and so hides those attempts too.
@@ -386,8 +390,8 @@ class NodeVersions(NewVersions):
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _with_time_entry(self, ended: tuple[int, ...]) -> tuple[int, ...]:
-        """`ended` plus an entry with the current time. Later writes use it to decide when the ids of retries can be
-        dropped (`values.versions.retention`)."""
+        """Append the current time to the list `ended`. Later writes use this time to decide when the ids of retries can
+        be dropped (`values.versions.retention`)."""
         return (*ended, time_of_retry(self._clock.wall_ms()))
 
     def second_round(
@@ -426,17 +430,18 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # Another write has replaced the put on this node. Still remove the reported versions. If they are later
-            # than that write, write the put again.
+            # Another write has replaced the put on this node. Still remove the versions that replicas reported. If they
+            # are later than the replacing write, repeat the put.
             new = sync(here, Record(seen.clock, [], sent.elements))
-            # If the put only lost by timestamp, writing it again must keep the elements written since.
+            # If the put lost only to a later timestamp, repeating it must keep the elements written since.
             has_lost = _has_lost(here, new, told, last_write_wins)
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
-                # Nothing is left to do: the write that read and ended this put has also replaced the reported versions.
+                # Nothing is left to do: the write that read and replaced this put has also replaced the reported
+                # versions.
                 new = here
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
@@ -456,8 +461,8 @@ class NodeVersions(NewVersions):
     def _renumber_event(self, event: Sibling, marker: int, after: int, known: VersionVector) -> tuple[Sibling, int]:
         """Copy the sibling `event` with a new dot and a time later than `after`. Also returns the record's new marker.
 
-        Each put reserves spare counters for its actor. The copy takes the next one if this node is sure that it is
-        unused, and otherwise gets a new actor. `known` is the record's clock.
+        Each put reserves spare counters for its actor. The copy takes the next spare counter if this node is sure that
+        it is unused, and otherwise gets a new actor. `known` is the record's clock.
         """
         actor, counter = event.actor, event.counter + 1
         vouched = may_reuse_marker(marker, self._epochs.floor, self._member)
@@ -483,8 +488,9 @@ class NodeVersions(NewVersions):
     ) -> tuple[RecordWrite, int]:
         """Begin one write that applies `requests` to the record that was `found`. Also returns the record's marker.
 
-        `paging` is the key's pages and their fanout, and `size_bytes` the size of the stored record (-1: unknown). For
-        `early_time`, see `time_of_event`. Raises `Overloaded` if no new actor is available, and `StorageError`.
+        `paging` is the key's `PageSet` and the fanout of its trees. `size_bytes` is the size of the stored record (-1:
+        unknown). For `early_time`, see `time_of_event`. Raises `Overloaded` if no new actor is available, and
+        `StorageError`.
         """
         record, marker, _ = found
         changes = [change for changes in requests for change in changes]

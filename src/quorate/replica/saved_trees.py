@@ -1,10 +1,11 @@
 """Saves checkpoints of the hash trees, and restores the trees at a start without reading any record.
 
 Each partition has its own checkpoint, which names the first row of the journal (`dynamo.store.journal`) that it lacks.
-So partitions are saved a few at a time, while writes continue. The *head* then moves the journal's start forward.
+So partitions are saved a few at a time, while writes continue. Afterwards, a row called the *head* records the
+journal's new first row.
 
-Nothing here needs an fsync: a power failure loses only the latest batches, with their records and rows alike. A
-partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
+Nothing here needs an fsync: a power failure loses only the latest batches, and a batch's records and journal row are
+lost together. A partition whose checkpoint is damaged, missing or made for other schemes is rebuilt from its records.
 """
 
 from __future__ import annotations
@@ -48,13 +49,13 @@ class _Checkpoint(msgspec.Struct, frozen=True, array_like=True):
     next_row: int
     shape_hash: int
     leaves: dict[Scheme, list[int]] | None
-    """The trees that are not empty, or None if the partition must be rebuilt."""
+    """The leaves of the partition's non-empty trees, by replication scheme. None if the partition must be rebuilt."""
     keys: list[bytes]
     segments: int
 
 
 class SavedTrees:
-    """Loads one node's trees, and saves them whenever the journal is full."""
+    """Loads one node's hash trees, and saves them whenever the journal is full."""
 
     def __init__(self, ports: Ports, storage: Storage) -> None:
         self._engine = ports.engine
@@ -108,7 +109,7 @@ class SavedTrees:
         return [partition for partition in range(trees.partitions) if partition not in next_rows]
 
     def _replay(self, first_row: int, next_rows: dict[int, int]) -> None:
-        """Apply each change that its partition's checkpoint lacks."""
+        """Apply to the trees each change in the journal that is newer than its partition's checkpoint."""
         trees, journal = self._trees, self._journal
         for number, changes in enumerate(journal.replay(first_row), first_row):
             for key, delta in zip(changes[::2], changes[1::2], strict=True):
@@ -183,7 +184,8 @@ class SavedTrees:
         return {n: forest.leaves(partition) for n, forest in forests if not forest.empty(partition)}
 
     def _end_row(self) -> int:
-        """End the journal's current row, because the trees include queued writes. Returns the next row's number."""
+        """Close the journal's current row, so that a replay does not repeat the queued writes, which the trees already
+        include. Returns the next row's number."""
         if row := self._journal.take_row():
             self._commits.put_meta(row[1], row[2])
         return self._journal.number

@@ -58,7 +58,7 @@ class NodeStorage(Storage):
             engine, self.commits, self.records, self.pages, self.recent, view, ports.options.sync_transactions
         )
         self.on_merged: Callable[[bytes], None] | None = None
-        """Called with each key that a copy from repair, a restore or another region has changed for readers."""
+        """Called with each key whose value was changed by a record from repair, a restore or another region."""
         self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
         self.withheld = Withheld(ports, view, self.registers.traced)

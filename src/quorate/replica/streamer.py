@@ -1,4 +1,4 @@
-"""The range streamer: how background work goes through a node's store, and brings what it finds to other replicas.
+"""The range streamer, with which background jobs scan a node's store and send records to other replicas.
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
@@ -7,9 +7,9 @@ A background *job*, such as tombstone removal, uses up to four steps. A *copy* i
 3. Send: `send` and `store_here` merge a copy into replicas.
 4. Act: `remove` deletes a copy, unless it has changed since the scan.
 
-Invariants: a chunk includes all writes that were queued before it, and is read in the iteration of the event loop in
-which the job gets it. Other work runs between any two chunks. A scan that ends has covered its whole range: after
-`stop`, a scan is suspended for good, so no job mistakes a part of a range for all of it.
+Invariants: a chunk includes all writes that were queued before it, and the job gets it in the same iteration of the
+event loop in which it was read. Other work runs between any two chunks. A scan that ends has covered its whole range:
+after `stop`, a scan is suspended for good, so no job mistakes a part of a range for all of it.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _end_of_scan(start: bytes, end: bytes) -> bytes:
 
 
 class Copy(msgspec.Struct, frozen=True, gc=False):
-    """An encoded record that this node holds, as its own or in a hint. Its checksum was verified."""
+    """An encoded record from this node's store or from one of its hints. Its checksum was verified."""
 
     key: bytes
     digest: int
@@ -136,11 +136,13 @@ class RangeStreamer:
         return _Scan(self, self._record_chunks(ranges), pace or self.admit)
 
     def snapshot(self, keys: Range, pace: Pace | None = None) -> _Scan[Chunk]:
-        """Like `records`, but the engine reads ahead, so it waits for the disk far less. A copy may be outdated."""
+        """Like `records`, but reads ahead from a snapshot. It waits far less for the disk, but a record may be
+        outdated."""
         return _Scan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
     def read_keys(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
-        """Read the records of `keys`, bypassing the cache. Pass `writes` to change them. The caller limits the rate."""
+        """Read the records of `keys`, bypassing the cache. Set `writes` if the caller will change them. The caller
+        limits the rate."""
         warm = self._storage.cold_reads.records(keys, writes)
         return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0), warm)
 
@@ -188,7 +190,7 @@ class RangeStreamer:
             start = cursor.position
 
     def _report(self, damaged: list[bytes]) -> None:
-        """Read these records again, which reports those that are still damaged."""
+        """Read these records again from the live store, which reports any that are still damaged."""
         for key in damaged:
             self._storage.cache.forget(key)
             with suppress(DamagedRecord):
@@ -300,7 +302,7 @@ class RangeStreamer:
 
 
 class _Scan(Generic[T]):
-    """Yields the items of `reads`, and awaits `pace` after each. It rests longer if it had to wait for the disk.
+    """Yields the items of `reads`, and awaits `pace` after each. It adds a pause if a read had to wait for the disk.
 
     It is not an async generator, because asyncio would start a task to close one that is abandoned.
     """

@@ -21,8 +21,8 @@ from quorate.values.versions.algebra import resolve_last_write_wins, sync
 
 
 class NodeValues(Values):
-    """Adds two things to a merge: it covers large collections, which are stored outside the record in *pages*, and it
-    records the ids of merged writes, so that their retries are recognised."""
+    """Extends the merging of records in two ways. It handles large collections, which are stored outside the record in
+    *pages*, and it records the ids of merged writes, so that their retries are recognised."""
 
     def __init__(
         self,

@@ -5,8 +5,8 @@ deadlines in no fixed order, and libuv fires a timer early if it was set late in
 
 Invariants:
 - No callback runs before its deadline. Callbacks with equal deadlines run in the order of their creation.
-- A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop. Only
-  `call_last` adds one more pass.
+- A callback that is scheduled during a wake-up waits for the next one, so a timer cannot monopolise the loop. The
+  exception is `call_last`, whose callbacks get one extra pass.
 - A callback that raises does not prevent the others from running.
 - At most about half of the timers in the heap are cancelled ones.
 - No callback runs after `close`, so a stopped node's timers never reach its closed store.
@@ -82,7 +82,7 @@ class LoopScheduler:
         self._soon: list[Callable[[], None]] = []
         """The callbacks to run in the next iteration of the event loop."""
         self._last: list[Callable[[], None]] = []
-        """The callbacks to run after those. What they flush then leaves without waiting for another iteration."""
+        """The callbacks to run after all of `_soon`. They flush output, which is then sent in the same iteration."""
         self._is_scheduled = self._flushes_next = False
         self._timers: list[_Timer] = []
         self._cancelled = 0
@@ -123,7 +123,7 @@ class LoopScheduler:
         self._last.append(callback)
 
     def _schedule_soon(self) -> None:
-        # All callbacks of an iteration share one asyncio handle, which costs as much as a typical callback.
+        # All callbacks of an iteration share one asyncio handle, because a handle costs as much as a typical callback.
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._run_soon)

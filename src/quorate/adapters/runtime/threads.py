@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 async def in_thread(function: Callable[..., T], *arguments: object) -> T:
-    """Like `asyncio.to_thread`, for the coroutines of `base.steps`."""
+    """Run `function` in a thread and return its result. This is `asyncio.to_thread` for `base.steps` coroutines."""
     future = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
     await Wait[object](future.add_done_callback)
     return future.result()

@@ -63,13 +63,13 @@ def _end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> b
 
     found = _first_position(start, len(start) + _EXTRA_BYTES, first_key)
     following = first_key(found) or b""
-    if len(following) > len(start):  # The next key is longer than the probes were, so search again with longer probes.
+    if len(following) > len(start):  # The next key may be longer than the positions tried, so search with longer ones.
         found = _first_position(start, len(following) + _EXTRA_BYTES, first_key)
     return min(found, end)
 
 
 def _first_position(start: bytes, width: int, first_key: Callable[[bytes], bytes | None]) -> bytes:
-    """Return the first position of `width` bytes above `start` for which `first_key` succeeds.
+    """Return the first byte string of length `width` after `start` from which a scan (`first_key`) succeeds.
 
     The steps double from `start`, so that readable keys between two damaged blocks are not skipped.
     """

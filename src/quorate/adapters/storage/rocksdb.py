@@ -59,7 +59,8 @@ _MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
-"""The time limit of the flush before a backup. Transactions are paused during it, and the copy works without it."""
+"""The time limit for the flush before a backup. It is short because transactions are paused during the flush, and the
+copy is correct even if the flush is unfinished."""
 
 
 class RocksDbEngine:
@@ -242,7 +243,7 @@ class RocksDbEngine:
         return fraction
 
     def space(self) -> RocksDbSpace:
-        """Return an object that measures and compacts this store. Its thread must end before `close`."""
+        """Return an object that measures and compacts this store. A thread that uses it must end before `close`."""
         return RocksDbSpace(self._path / DATABASE_NAME, lambda: self._families)
 
     def check_directory(self) -> None:
@@ -323,8 +324,8 @@ class RocksDbEngine:
         self._sequence = database.latest_sequence_number
 
     def _flush_log(self) -> None:
-        """Sync the log, in the sync thread. The first sync also clears the marker's `suspect` flag: the node has acted
-        on it."""
+        """Sync the log, in the sync thread. The first sync also clears the shutdown marker's `suspect` flag, because by
+        then the node has handled the possible loss of writes."""
         try:
             self._database.flush_wal(True)
             # On macOS, RocksDB calls only fsync(2), which does not empty the drive's cache.

@@ -1,7 +1,7 @@
 """Copies the files of a database for a backup while it is in use, without blocking the event loop.
 
-The order of the steps gives a copy that looks like a crashed database: open the logs, copy the manifest, then hard-link
-the immutable tables. Every earlier write is in one of the logs, or in a table that the manifest names.
+The steps run in an order that makes the copy look like a database after a crash: open the logs, copy the manifest, then
+hard-link the immutable tables. Every earlier write is in one of the logs, or in a table that the manifest names.
 
 A compaction may delete a table between these steps. So a child process opens the copy and lists the tables that it
 needs, and the copy is repeated if one is missing. The child also removes the node's metadata, which includes secrets.

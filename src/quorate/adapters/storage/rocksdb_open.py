@@ -1,7 +1,7 @@
 """Opens the database after a clean stop, a crash or damage, and reports whether writes may be missing.
 
-The log is first read strictly. If more than its last record is broken, it is read again up to the damage. A database
-that still cannot be opened is left unchanged for `salvage`.
+The log is first replayed in strict mode. If it is damaged before its last record, it is replayed again, only up to the
+damage. A database that still cannot be opened is left unchanged for `salvage`.
 
 A database with column families from a newer version is refused first. RocksDB would change its files before refusing to
 write, and would silently leave those families out when reading.
@@ -34,7 +34,8 @@ def open_database(
     mark: HighWaterMark | None,
     on_torn_log: Callable[[Path], None],
 ) -> tuple[Rdict, bool]:
-    """Open the database in `path`/rocksdb. Also return whether damage may have cost writes. Raises `StartupError`.
+    """Open the database in `path`/rocksdb. Also return whether writes may have been lost to damage. Raises
+    `StartupError`.
 
     `on_torn_log(path)` is called before the log is cut at its damage, and may raise `DamagedStore`.
     """

@@ -44,13 +44,14 @@ from quorate.base.ports import Space
 BLOCK_CACHE_BYTES_DEFAULT: Final = 48 * MIB
 WRITE_BUFFER_BYTES_DEFAULT: Final = 128 * MIB
 PINNED_BUFFERS_MAX: Final = 4
-"""An open pin keeps old memtables alive. New pins are refused while memtables use this many write buffers."""
+"""An open snapshot (`Pin`) keeps old memtables in memory. New snapshots are refused while the memtables take this many
+times the write buffer's size."""
 _READAHEAD_BYTES: Final = 256 * KIB
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
 _PORTION_INTERVAL_US: Final = 2_000
 _FAIRNESS: Final = 10
-"""Compactions get bandwidth before flushes once in this many refills of the rate limiter. RocksDB's default."""
+"""The rate limiter prefers flushes, but serves compactions first once in this many refills. RocksDB's default."""
 _MEMTABLES_IN_BUDGET: Final = 8
 _MEMTABLES_MERGED: Final = 4
 """The number of memtables that are flushed together. They use half of the memtable budget."""
@@ -59,7 +60,7 @@ _MEMTABLE_BLOOM_RATIO: Final = 0.02
 TABLE_FILE_BYTES: Final = 64 * MIB
 _FLUSHES_MERGED: Final = 8
 MERGE_BYTES_MAX: Final = 25 * TABLE_FILE_BYTES
-"""The largest input of one compaction, not counting level 0, whose tables are all taken. RocksDB's default."""
+"""The most that one compaction reads, apart from level 0, which it always reads in full. This is RocksDB's default."""
 _INFO_LOG_BYTES_MAX: Final = 1 * MIB
 _MEMTABLES_MAX: Final = 5 * _MEMTABLES_MERGED + 1
 _UNMERGED_TABLES_MAX: Final = 48

@@ -1,8 +1,9 @@
-"""Reads RocksDB's cold rows in threads, and decides whether that is worth it. Implements the `DiskReads` port.
+"""Implements the `DiskReads` port: while the disk is slow, threads read the *cold* rows, which are not cached.
 
-RocksDB knows only its own cache. A row that it lacks may be in the page cache, and then a thread costs more than the
-read. So the disk counts as slow only after several cold reads have made the event loop wait. A thread cannot measure
-when that ends, because it also waits for the GIL. So the loop still makes a rare cold read itself, as a sample.
+RocksDB knows only its own cache. A row missing there may be in the page cache, and then handing the read to a thread
+costs more than the read itself. So the disk counts as slow only after several cold reads have blocked the event loop. A
+thread cannot measure whether the disk is fast again, because its timings include waits for the GIL. So the loop still
+makes an occasional cold read itself, as a sample.
 
 `rocksdict` releases the GIL only in `get` with a list of keys. Threads therefore cannot help scans.
 """
@@ -29,17 +30,17 @@ WAIT_MIN_S: Final = 0.000_15
 FAST_READS: Final = 100
 """The disk counts as fast after this many fast reads in a row."""
 SLOW_READS: Final = 3
-"""The disk counts as slow after this many slow reads of cold rows. A single slow read may only have been
-descheduled.
+"""The disk counts as slow after this many slow reads of cold rows. One is not enough, because the operating system may
+just have descheduled the thread.
 """
 _SAMPLING_SHARE: Final = 0.001
-"""The share of its time for which the event loop may wait for samples."""
+"""The fraction of its time that the event loop may spend on cold reads that sample the disk's speed."""
 _OPENED_TOGETHER: Final = 16
 
 
 class RocksDbReads:
-    """Prefetches cold rows in threads. `families` are the engine's column families, by space. `is_slow` is the
-    assumption until reads are measured.
+    """Prefetches cold rows in threads. `families` are the engine's column families, by space. `is_slow` says whether to
+    assume a slow disk until reads have been measured.
     """
 
     def __init__(self, families: list[Rdict], deliver: Deliver, is_slow: bool) -> None:
@@ -49,7 +50,7 @@ class RocksDbReads:
         self._on_speed: Callable[[bool], None] = lambda is_slow: None
         self.waited_ms = 0.0
         self.gets_to_check = 0
-        """After a slow get, the engine calls `misses_cache` before this many further gets."""
+        """How many of the next gets the engine checks with `misses_cache`. Each slow get restarts this countdown."""
         self._slow_gets = self._fast_samples = 0
         self._next_sample_s = 0.0
         self._threads: list[threading.Thread] = []

@@ -1,4 +1,4 @@
-"""Measuring and reducing the disk space of a RocksDB store. Every method blocks, and is for a background thread.
+"""Measures and reduces the disk space of a RocksDB store. The methods block, so call them in a background thread.
 
 A compaction goes in slices of about one table file. So it needs little free space, reports progress, can stop between
 slices, and leaves room for RocksDB's own compactions.
@@ -61,8 +61,8 @@ class RocksDbSpace:
             )
 
     def room(self) -> DiskRoom:
-        """Return the disk's free space and RocksDB's need for it. Unlike the other methods, it is safe on the event
-        loop."""
+        """Return the disk's free space, and how much of it RocksDB may need. Unlike the other methods, this one may run
+        on the event loop."""
         with self._as_storage_errors():
             disk = shutil.disk_usage(self._path)
             memory_bytes = self._total("rocksdb.cur-size-all-mem-tables")
@@ -147,8 +147,9 @@ def size_or_zero(path: Path) -> int:
 def flush_busy(family: Rdict, timeout_s: float) -> None:
     """Flush a column family that is still being written, for at most `timeout_s`. Raises the binding's errors.
 
-    If flushes are behind, RocksDB can drop a request and then wait for it forever, so requests are made without
-    waiting. Each seals a memtable, and too many of those block writes. So one is repeated only if it seems dropped.
+    If flushes are behind, RocksDB can drop a flush request and then wait for it forever, so this function polls instead
+    of waiting. Each request makes a memtable immutable, and too many immutable memtables block writes. So a request is
+    repeated only if it seems to have been dropped.
     """
     deadline = time.monotonic() + timeout_s
     for _ in range(_REQUESTS_MAX):
@@ -163,7 +164,8 @@ def flush_busy(family: Rdict, timeout_s: float) -> None:
 
 
 def flush_idle(family: Rdict) -> None:
-    """Flush all of a family that is no longer written. Raises the binding's errors, and `TimeoutError`."""
+    """Completely flush a column family that receives no more writes. Raises the binding's errors, and
+    `TimeoutError`."""
     deadline = time.monotonic() + IDLE_FLUSH_TIMEOUT_S
     family.flush(False)
     while family.property_int_value("rocksdb.num-immutable-mem-table"):

@@ -142,8 +142,8 @@ def _open_snapshot(store: Path) -> Snapshot:
 def _manifest_lacks_tables(store: Path) -> bool:
     """True if tables are missing from the manifest, and a crash cannot explain that.
 
-    A crash also leaves unlisted tables. So the last stop must have been clean, or the manifest shorter than it once
-    was.
+    A crash can also leave tables that the manifest does not list. So this also requires that the last shutdown was
+    clean, or that the manifest has become shorter.
     """
     database, marker, mark = store / DATABASE_NAME, read_marker(store), read_high_water_mark(store)
     cut = mark is not None and manifest_is_cut(database, mark)
@@ -217,12 +217,14 @@ def _swap_in_rebuilt(store: Path) -> None:
 
 
 def note_lost_writes(store: Path) -> None:
-    """Create the flag file. Call this before the damaged log is replaced. Raises `OSError`."""
+    """Create the flag file that records a loss of acknowledged writes. Call this before the damaged log is replaced.
+    Raises `OSError`."""
     replace_file(store / LOST_WRITES_NAME, _TEXT)
 
 
 def note_if_log_is_short(store: Path) -> None:
-    """Create the flag file if the damaged log ends before the store's high-water mark. Raises `OSError`."""
+    """Record a loss of acknowledged writes if the damaged log ends before the store's high-water mark. Raises
+    `OSError`."""
     marker, mark = read_marker(store), read_high_water_mark(store)
     if marker is None or mark is None or marker.incarnation != mark.incarnation:
         return

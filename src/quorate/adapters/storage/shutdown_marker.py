@@ -9,8 +9,8 @@ the marker and the high-water mark, the next start concludes:
 - The high-water mark disagrees: the store was rolled back.
 - Failed, missing or damaged: writes may be missing.
 
-The file is replaced atomically, and has a checksum. A finding is carried into each new marker until the node has acted
-on it, so it survives another crash.
+The file is replaced atomically, and has a checksum. A suspected loss or rollback is copied into each new marker until
+the node has handled it, so another crash cannot hide it.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def read_marker_fields(directory: Path) -> dict[str, Any] | None:
 
 
 def mark_restored(directory: Path) -> None:
-    """Make the closed store in `directory`, if there is one, open as an older copy. Raises `OSError`."""
+    """Mark the closed store in `directory`, if there is one, as rolled back to an older copy. Raises `OSError`."""
     if directory.is_dir():
         marker = read_marker(directory) or Marker("open", 0, 0, 0, True)
         write_marker(directory, msgspec.structs.replace(marker, witness=Witness.DISAGREES))

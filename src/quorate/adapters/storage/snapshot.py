@@ -46,7 +46,8 @@ class Snapshot:
     - `of_node`: the store belongs to a stopped node, so its log may be torn, and is read up to the damage.
     - `damaged`: open it even if tables are missing or truncated, and read a node's log beyond its damage. Reads that
       need a broken table raise `DamagedBlock`.
-    - `without_manifest`: use all intact tables in the directory. Only scans are then correct, as levels are unknown.
+    - `without_manifest`: use all intact tables in the directory. The tables' levels are then unknown, so scans are
+      correct but gets may not be.
     """
 
     def __init__(

@@ -53,7 +53,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
     `cluster_id` is the cluster to join, or "" if unknown. Raises `HandshakeRefused` if either side refuses the other,
     `PeerError` if the peer is not a node, and `OSError` on a network error or after `CANDIDACY_TIMEOUT_MS`.
     """
-    # Offer the lowest level, so that an old release answers, and this side can refuse it with advice on upgrading.
+    # Offer the lowest feature level, so that even an old release answers, and can be refused with advice on upgrading.
     identity = Identity(cluster_id, CANDIDATE, candidacy.id, candidacy.name, wire_version_min=FIRST_LEVEL)
     handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _connected(address, tls) as link:
@@ -161,7 +161,8 @@ async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls
 
 
 async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
-    """Return the hello of the node at `address`, whatever its feature level. Neither side authenticates.
+    """Return the first handshake message of the node at `address`, whatever its feature level. Neither side
+    authenticates.
 
     Raises `PeerError` if no other node answers there, and `OSError` on a network error or after
     `CLUSTER_ASK_TIMEOUT_MS`.

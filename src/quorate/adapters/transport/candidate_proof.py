@@ -74,7 +74,7 @@ async def check_identity_reply(reply: CandidacyReply, remote: str) -> CandidacyR
 
 
 def _is_same(asking: str, address: str) -> bool:
-    """True if the addresses are equal, or are both loopback: a host's name may resolve to another one than it connects
-    from."""
+    """True if the addresses are equal, or are both loopback addresses. A host's name may resolve to one loopback
+    address while its connections come from another."""
     one, other = ipaddress.ip_address(asking.partition("%")[0]), ipaddress.ip_address(address.partition("%")[0])
     return one == other or (one.is_loopback and other.is_loopback)

@@ -12,8 +12,9 @@ Invariants:
 - Invalid input raises `PeerError`, which closes the connection. Any other exception of a handler is a bug. It is
   logged, and the frame's other messages are still delivered.
 
-Each side pings when it has sent nothing. Silence is counted in this node's own ticks instead of in time, so a node that
-was itself stalled reads its buffers first, and blames no peer.
+Each side sends a ping when it has nothing else to send. A peer's silence is counted in this node's timer ticks instead
+of in elapsed time. So a node that was itself stalled reads its buffers first, and does not mistake its own stall for a
+dead peer.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ log: Final = logging.getLogger("quorate.peer")
 
 
 class PeerCounters:
-    """The frames of all connections with one peer since this node started."""
+    """Counts the frames sent to and received from one peer, over all connections since this node started."""
 
     def __init__(self) -> None:
         self.frames_in = 0
@@ -93,7 +94,8 @@ class ConnectionOwner(Protocol):
 class PeerConnection:
     """Implements `asyncio.Protocol` for one peer. It does not inherit from that class, because it is compiled.
 
-    `dialled` is the member that this side dialled, if it did. Otherwise `channel` identifies the TLS connection.
+    For an outgoing connection, `dialled` is the member that was dialled. For an incoming one, `channel` identifies the
+    TLS connection.
     """
 
     def __init__(
@@ -145,9 +147,10 @@ class PeerConnection:
         self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
-        """This many bytes can be queued without a closer check: they fit in the output buffer and in one frame."""
+        """How many bytes `send` can queue without calling `_make_room`. They fit in the output buffer and in one
+        frame."""
 
-    # Called by the loop.
+    # The `asyncio.Protocol` methods, which the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -191,11 +194,11 @@ class PeerConnection:
         self.end(exc)
         self._owner.connection_released(self)
 
-    # Called by the transport.
+    # The methods that `TcpTransport` calls.
 
     @property
     def incarnation(self) -> int:
-        """The incarnation of the peer's store, once the peer is authenticated."""
+        """The number that identifies the current run of the peer's store. It is known after authentication."""
         return self._handshake.peer_incarnation
 
     @property
@@ -205,7 +208,7 @@ class PeerConnection:
 
     @property
     def greeting(self) -> bytes:
-        """The peer's greeting, once the peer is authenticated."""
+        """The data that the peer's `PeerHandler.greet` added to the handshake. It is known after authentication."""
         return self._handshake.peer_greeting
 
     def admit(self, number: int, counters: PeerCounters, far: bool = False) -> None:
@@ -260,8 +263,8 @@ class PeerConnection:
             self._write(body)
 
     def tick(self) -> None:
-        """Close the connection if the peer has been silent too long, and ping if this side has. Runs every ping
-        interval."""
+        """Runs once per ping interval. Closes the connection if the peer has been silent too long, and sends a ping if
+        this side has sent nothing."""
         if self._silent_ticks >= SILENCE_TICKS_MAX:
             self._fail(PeerError(f"the peer sent nothing for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
             return
@@ -271,7 +274,7 @@ class PeerConnection:
         self._frames_out_at_tick = self.counters.frames_out
 
     def end(self, cause: Exception | None, gracefully: bool = False) -> None:
-        """Stop sending and delivering. If `gracefully`, frames that were already written still leave. Idempotent."""
+        """Stop sending and delivering. If `gracefully`, frames that are already buffered are still sent. Idempotent."""
         if self.ended:
             return
         self.ended = True
@@ -403,7 +406,7 @@ class PeerConnection:
         self._transport.write(piece)
 
     def _written_bytes(self) -> int:
-        """Return the bytes of the frames that have been written but have not left yet."""
+        """Return the size of the encoded frames that still wait in buffers to be sent."""
         assert self._transport is not None
         return self._held_bytes + self._transport.get_write_buffer_size()
 

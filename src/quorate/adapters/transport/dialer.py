@@ -41,7 +41,8 @@ class Dialer:
     member: Member
     """The member to dial. It may be replaced when its address changes."""
     connect: Callable[[Member, str, int], Awaitable[None]]
-    """Connects to a host and port, unless there is a connection. Raises `OSError`, or ends in `connection_ended`."""
+    """Connects to a host and port, unless the member is already connected. It either raises `OSError`, or opens a
+    connection whose end is later reported to `connection_ended`."""
     scheduler: Scheduler
     rng: Rng
     on_failure: Callable[[Member, Exception], None]

@@ -106,7 +106,8 @@ class TlsListener:
 
 
 class OnceLog:
-    """Remembers the latest (subject, text) pairs, so that a refused peer that dials every second is logged once."""
+    """Suppresses repeated log lines by remembering recent (subject, text) pairs. A refused peer that dials every second
+    is thus logged only once."""
 
     def __init__(self, capacity: int = PEER_REFUSALS_REMEMBERED_MAX) -> None:
         self._capacity = capacity

@@ -1,7 +1,7 @@
 """The peers that a transport may be connected to: the members, and two kinds of temporary exception.
 
-- A *guest* has a higher number than any that this node knows, so it belongs to a newer ring. It stays until a ring
-  confirms or contradicts its identity.
+- A *guest* has a higher number than any that this node knows, so it must have joined in a newer ring. It is admitted
+  until a ring confirms or contradicts its identity.
 - A *lingering* peer has left the cluster, but may still have data to hand over.
 
 All other peers are refused, and former members are told that they were removed.
@@ -104,10 +104,11 @@ def _departed_placeholder(gone: Departed) -> Member:
 
 
 class SeedAddresses:
-    """Finds members after all of them have moved to new `addresses`, which the operator lists without names.
+    """Finds the members after all of them have moved. The operator lists the new `addresses`, but not which member is
+    at which.
 
-    Every second attempt to reach a member tries one of them. If a different member answers, its address is remembered
-    for the next attempt to reach that one. An unauthenticated hello is good enough, as the next handshake verifies it.
+    Every second attempt to reach a member tries one of these addresses. If a different member answers, the address is
+    remembered for that member. Its claim need not be authenticated, because the next handshake verifies it.
     """
 
     def __init__(self, addresses: Sequence[str]) -> None:

@@ -5,10 +5,10 @@ they cannot reach it.
 
 Invariants:
 - `on_connected` and `on_disconnected` alternate for each member.
-- A peer's newest connection replaces its older one, which must be dead. If both sides dialled at the same time, both
-  keep the connection that the higher number opened, unless the other one is already in use.
+- A peer's newest connection replaces its older one, which is assumed to be dead. If both sides dialled at the same
+  time, both keep the connection that the member with the higher number opened, unless the other one is already in use.
 - If a second process with a member's identity connects, the first one stays as long as it answers a probe.
-- A removed member is disconnected, unless it lingers.
+- A removed member is disconnected, unless it may still have data to hand over.
 - A candidate gets the identity of a member with a lost disk only at that member's address.
 - Unauthenticated connections and those of candidates are bounded in number. A new one evicts the oldest, so strangers
   cannot keep members out.
@@ -225,7 +225,7 @@ class TcpTransport:
             elif self._running:
                 self._start_dialing(member)
 
-    # Connections report here (`ConnectionOwner`).
+    # The `ConnectionOwner` methods, which connections call.
 
     def connection_opened(self, connection: PeerConnection) -> bool:
         self._open[connection] = None
@@ -265,8 +265,7 @@ class TcpTransport:
         self._ready[number] = connection
         self._displaced_since_ms = inf
         if connection.dialled is None and number in self._dialers:
-            # If this node's own dial succeeded later, it would replace this connection, and fail its requests in
-            # flight.
+            # Cancel this node's own dial: if it succeeded, it would replace this connection and fail its requests.
             self._dialers[number].cancel_attempt()
             for attempt in self._handshakes_with(number):
                 attempt.end(None)
@@ -283,7 +282,8 @@ class TcpTransport:
         if self._running:
             self._explain_end(connection, cause, was_ready)
         if was_ready:
-            self._roster.forget_guest(number)  # Keep its counters, which greetings compare with the peer's own.
+            # Keep the frame counters: the next handshake compares them with the peer's.
+            self._roster.forget_guest(number)
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
             self._dialers[led_to].connection_ended(self._clock.monotonic_ms() - connection.opened_ms)
@@ -347,7 +347,7 @@ class TcpTransport:
         connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
 
     def _loses_simultaneous_dial(self, newer: PeerConnection, number: int) -> bool:
-        """True if both sides dialled at the same time, and the other connection is the one to keep."""
+        """True if both sides dialled at the same time, and `newer` must be closed in favour of the other connection."""
         older, is_higher = self._ready.get(number), self._identity.number > number
         if older is None:
             return is_higher and newer.dialled is None and bool(self._handshakes_with(number))
@@ -452,7 +452,8 @@ class TcpTransport:
                 connection.tick()
 
     def _report_removal(self, cause: Exception | None) -> None:
-        """Tell the handler, once, if a member has proved that this node was removed or displaced."""
+        """Notify the handler, once, if an authenticated member reports that this node was removed, or that another
+        process has taken over its identity."""
         if not isinstance(cause, HandshakeRefused) or not cause.proven or self._removal_reported:
             return
         if cause.code == RefusalCode.DISPLACED and not self._is_displaced():
@@ -464,7 +465,7 @@ class TcpTransport:
         """True if peers have preferred another process with this node's identity for a while, and none has accepted
         this one.
 
-        A single refusal could be caused by a copy that the other members reject.
+        One refusal is not enough: that peer may be connected to a copy of this node that the other members reject.
         """
         now_ms = self._clock.monotonic_ms()
         self._displaced_since_ms = min(self._displaced_since_ms, now_ms)

@@ -1,9 +1,9 @@
 """TLS 1.3 between nodes: always on, with nothing to configure.
 
 Each process creates a self-signed certificate when it starts, and peers need not trust it. The handshake inside the
-connection (`net.handshake`) proves the cluster's secrets, and covers that certificate. So a third party with another
-certificate is detected before any message is sent. Each connection has fresh keys, so a secret that leaks later does
-not reveal recorded traffic.
+connection (`net.handshake`) proves knowledge of the cluster's secrets, and binds that proof to the certificate. So a
+third party with another certificate is detected before any message is sent. Each connection has fresh keys, so a secret
+that leaks later does not reveal recorded traffic.
 
 An operator with a PKI can configure certificate files instead. Both sides then also require a certificate signed by
 that authority.

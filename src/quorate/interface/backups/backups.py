@@ -1,4 +1,4 @@
-"""The interface through which `quorate backup` has a node write its *part* of a backup: a copy of its own store."""
+"""The interface that `quorate backup` uses to make a node write its *part* of a backup: a copy of its own store."""
 
 from __future__ import annotations
 

@@ -8,11 +8,11 @@ fallback can both acknowledge it, and then the fallback drops its hint. So only 
 keep a write, and fewer members than that may be missing. If those nodes are sure to be on different hosts, all members
 of a host count as one.
 
-A bootstrapping member counts as missing, because it has lost its hints too. So does one that is receiving hints: a hint
-may arrive after that member is backed up, and be deleted before its sender is.
+A bootstrapping member counts as missing, because it has lost its hints too. So does a member that is receiving hints: a
+hint may arrive after the receiver is backed up, and be deleted from the sender before the sender is backed up.
 
-Each region acknowledges writes on its own, so the rule applies to each. While partitions move, it applies to the old
-replicas, which receive every write until the move ends.
+Each region acknowledges writes on its own, so these rules apply to each region. While partitions move, they apply to
+the old replicas, which receive every write until the move ends.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def uncovered_partitions(
 def _uncovered_in_region(
     metadata: ClusterMetadata, region: str, copies: Mapping[int, Collection[int]], receiving: Collection[int]
 ) -> list[bool]:
-    """For each partition, whether these copies may lack a write that was acknowledged in `region`."""
+    """For each partition, whether the backup may lack a write that was acknowledged in `region`."""
     ring, everything = metadata.ring, range(metadata.ring.partitions)
     placements = JointPlacements(ring, region)
     members = {name: [one.number for one in found] for name, found in members_by_region(ring.members).items()}
@@ -91,7 +91,8 @@ def _copies_that_stay(quorum: Quorum) -> int:
 
 
 def straddles_conversion(parts: Collection[ClusterMetadata]) -> bool:
-    """True if a bucket left `conflicts=none` during the backup. `parts` has each copied member's metadata.
+    """True if a bucket changed from `conflicts=none` to another mode during the backup. `parts` has each copied
+    member's metadata.
 
     Such a backup is unsafe: an undecided Paxos proposal in an early copy would be merged with later writes, and could
     win.

@@ -1,7 +1,7 @@
 """Merges the sorted records of several stores into one stream, in which each key appears once.
 
-Stores that were copied at slightly different moments hold different versions of some keys. They are merged as between
-replicas. Memory holds only one record of each stream, and the versions of one key.
+Stores that were copied at slightly different moments hold different versions of some keys. These versions are merged by
+the same rules that replicas use. Memory holds only one record of each stream, and the versions of one key.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def merged_records(
     Paxos ballot wins.
     """
     iterators = [iter(stream) for stream in streams]
-    # `current` lists the streams to read next. Each other's next record waits in this heap, as (key, body, stream).
+    # `current` lists the streams to read next. This heap has every other stream's next record: (key, body, stream).
     ahead: list[tuple[bytes, bytes, int]] = []
     current = list(range(len(iterators)))
     while True:
@@ -69,7 +69,7 @@ def _pop_first_key(heap: list[tuple[bytes, bytes, int]]) -> tuple[bytes, list[by
 
 def _merge_copies(bodies: Sequence[bytes], merge: Merge) -> bytes:
     """Merge the copies of a key whose bucket does not have `conflicts=none`. Some copies may still carry a Paxos ballot
-    from when it did. Among those, only the highest ballot counts."""
+    from a time when the bucket had that mode. Of those copies, only the one with the highest ballot is merged."""
     copies = [decode_register(body) for body in bodies]
     highest = max(copy.ballot for copy in copies)
     counting = [body for body, copy in zip(bodies, copies, strict=True) if copy.ballot in (NO_BALLOT, highest)]

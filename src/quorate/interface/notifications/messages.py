@@ -1,4 +1,4 @@
-"""The messages about changed keys, and the questions between Redis front ends."""
+"""The messages that report changed keys to other nodes, and that query another node's Redis clients."""
 
 from __future__ import annotations
 
@@ -33,13 +33,14 @@ class KeysChanged(PeerMessage, frozen=True, tag=150):
 class ListenReply(PeerMessage, frozen=True, tag=152):
     id: Count
     sequence: Count
-    """Grows by one with each `KeysChanged` for the listener, sent or not. A new lease begins at a random number."""
+    """Counts the `KeysChanged` messages for the listener, including those that could not be sent, so that it can detect
+    a loss. Each new lease starts counting at a random number."""
     usable: Numbers
     """The members that the sender can reach."""
 
 
 class Listen(PeerMessage, frozen=True, tag=151):
-    """Takes or renews a lease on the changes that the receiver announces."""
+    """Subscribes to the receiver's reports of changed keys for a limited time (a lease), or renews the subscription."""
 
     id: Count
     interest: Small

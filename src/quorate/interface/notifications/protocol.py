@@ -11,7 +11,8 @@ from quorate.metadata.redis_settings import RedisSettings
 
 TRACKS: Final = 1
 SUBSCRIBES: Final = 2
-"""The bits of a node's *interest*: it has clients with CLIENT TRACKING, or subscribers to keyspace events."""
+"""The flags in a node's *interest*. `TRACKS`: it has clients with CLIENT TRACKING. `SUBSCRIBES`: it has subscribers to
+keyspace events."""
 
 Event = tuple[str, bytes]
 """The letter of an event's class in `notify-keyspace-events`, and the event's name."""
@@ -19,21 +20,21 @@ Event = tuple[str, bytes]
 
 class FrontEnd(Protocol):
     def set_announcing(self, announces: bool) -> None:
-        """Called with `Notifications.interest != 0`, so that fast paths need no call to find that out."""
+        """Tell the front end whether any node wants changes announced, so that its fast paths can just read a flag."""
 
     def interest(self) -> int: ...
 
     def on_changes(self, changes: list[Changed]) -> None: ...
 
     def on_lost(self) -> None:
-        """Any key may have changed without a report."""
+        """Called when reports of changes may have been lost, so any cached key may be stale."""
 
     def answer(self, question: list[bytes]) -> list[bytes]: ...
 
 
 class Notifications(Protocol):
     interest: int
-    """The combined interest of all nodes. While it is 0, nothing needs to be announced."""
+    """The `TRACKS` and `SUBSCRIBES` flags of all nodes combined. While it is 0, no change needs to be announced."""
 
     @property
     def settings(self) -> RedisSettings: ...
@@ -44,7 +45,7 @@ class Notifications(Protocol):
     def attach(self, front_end: FrontEnd) -> None: ...
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
-        """Reply once all usable members send this node the changes that `interest` needs."""
+        """Subscribe to the changes that `interest` needs, and reply once all reachable members are sending them."""
 
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
         """Report a committed change of a key."""
@@ -56,5 +57,5 @@ class Notifications(Protocol):
         """Report that keys may change without an announcement, now or in the next seconds."""
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
-        """Ask the front end of `member`, even if suspected, or those of all other usable members, and join their
-        answers."""
+        """Send `question` to the front ends of all other reachable members, and reply with their answers concatenated.
+        If `member` is given, ask only that member, even if it seems to be down."""

@@ -113,7 +113,7 @@ class HistoryDocument(msgspec.Struct, frozen=True):
 
 
 class Activity(Protocol):
-    """Collects activity from all members. Each call replies once, without the members that do not answer in time."""
+    """Collects activity from all members. Each call replies once, and leaves out members that answer too late."""
 
     def top(self, reply: Callable[[TopDocument], None]) -> None: ...
 

@@ -28,7 +28,7 @@ class Usage:
     def __init__(self, name: str, waits: bool, operates: bool) -> None:
         self.name = name
         self.direct = name in DIRECT
-        """True for a cheap command such as GET. Its whole pipeline is timed as one, to save reads of the clock."""
+        """True for a cheap command such as GET. A pipeline of these is timed as a whole, to save reads of the clock."""
         self.waits = waits
         """True if the command may block on purpose, so that its duration means nothing."""
         self.operates = operates

@@ -10,7 +10,7 @@ two signs starts a compaction:
   replaced large values.
 
 Both mean that a fixed share of the files is garbage, so the work is proportional to what was removed. If a compaction
-frees little, the next one needs a stronger sign.
+frees little, the threshold for the next one rises.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Reads the pages of large collections from a slow disk in the background (`storage.cold_reads`).
 
-An operation learns which page it needs only from the page above. So a cold page counts as missing: the operation raises
-`PagesMissing`, waits in `warms`, and runs again. If the members' names are known, their pages are read beforehand.
+An operation learns which page it needs only by reading the parent page. So a *cold* page, one that is not cached,
+counts as missing: the operation raises `PagesMissing`, waits in `warms`, and runs again. If the operation names the
+members that it touches, their pages are prefetched.
 """
 
 from __future__ import annotations
@@ -26,18 +27,20 @@ _NAMES_MAX: Final = 256
 
 
 class ColdPages:
-    """Finds the cold rows of operations on pages, and waits for them."""
+    """Finds the uncached (*cold*) rows that an operation on a large collection needs, and reads them ahead of it."""
 
     def __init__(self, cold_reads: ColdReads, store: PageStore, records: RecordStore) -> None:
         self._cold = cold_reads
         self._store = store
         self._records = records
         self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
-        """A hook that returns the members of a storage key that every write reads, to update indexes."""
+        """Returns the members of a collection that every write to its storage key must read in order to update
+        indexes."""
         cold_reads.referenced_rows = lambda key: self.cold_rows_on_paths(key, self.indexed_names(key))
 
     def warms(self, error: Exception, resume: Callable[[bool], None]) -> bool:
-        """If cold pages may have caused `error`, read them, call `resume`, and return True."""
+        """If `error` may only mean that pages are not cached, read them in the background, call `resume` afterwards,
+        and return True."""
         if type(error) is not PagesMissing or error.pages.is_cold is None:
             return False
         if (error.pages.warmed or set()).issuperset(error.ids):
@@ -51,13 +54,14 @@ class ColdPages:
         self._cold.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)
 
     def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
-        """Return the cold rows that must be read to check whether these trees are stored."""
+        """Return the uncached rows that must be read to check whether the trees with these `roots` are stored."""
         return self._cold.cold(
             [(Space.DATA, page_key(key, one)) for one in roots if not self._store.logs.has(key, one)]
         )
 
     def requested_rows(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
-        """The cold rows of the pages `ids`, and if `with_ends` of the first and last ones on each level below."""
+        """Return the uncached rows of the pages `ids`. If `with_ends` is set, include the first and the last page of
+        each level below them."""
         cold: list[Row] = []
         for page in ids:
             cold += (own := self._store.cold_rows(key, page))
@@ -66,7 +70,7 @@ class ColdPages:
         return cold
 
     def cold_rows_on_paths(self, key: bytes, names: Sequence[bytes]) -> list[Row]:
-        """The next cold rows that a write of the members `names` needs. The key's record must be warm."""
+        """Return the next uncached rows that a write of the members `names` needs. The key's record must be cached."""
         cold: list[Row] = []
         with suppress(StorageError):  # The write itself reports the failure.
             stored = self._records.read(key, remember=False)
@@ -77,7 +81,7 @@ class ColdPages:
         return cold
 
     def cold_rows_in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
-        """The next cold rows on the way from `root` to `keys`."""
+        """Return the first uncached rows on the paths from the page `root` down to `keys`."""
         probing = self._store.of(pages.key, may_wait=True)
         probing.made = pages.made
         try:

@@ -1,4 +1,4 @@
-"""Computes a replica's replies to puts that conflict with large collections, in steps
+"""Computes a replica's reply to a put that conflicts with a large collection. The scan runs in short steps
 (`values.collections.conflicts`)."""
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ class ConflictReplies:
         self._free = list(_HOLDERS)
 
     def report_conflict(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
-        """Reply with what conflicts with the put. If that fails, reply with an error, which does not count towards
-        W."""
+        """Reply with the local versions that conflict with the put. On failure, reply with an error, which does not
+        count towards the write quorum."""
         if (found := told_by_trees(conflict)) is not None:
             reply(found)
         elif self._free:

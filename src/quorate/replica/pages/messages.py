@@ -46,7 +46,7 @@ class PagesOffer(PeerMessage, frozen=True, tag=73):
     key: StorageKey
     roots: PageIds
     holder: Annotated[int, Meta(ge=1)]
-    """A number for the tree under construction. `roots` replaces any earlier offer with the same number."""
+    """Identifies the tree under construction. `roots` replaces any earlier offer with the same number."""
 
     replies = (WriteReply,)
     checks_key = True

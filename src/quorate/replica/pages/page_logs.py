@@ -1,9 +1,7 @@
 """Holds each busy key's log of changed pages (`values.pages.page_log`). Every entry is both in memory and on disk.
 
-In each *round*, `node.upkeep.page_collector` stores in full the logged pages that are still in use (`needed`).
-Invariants: a key's entries are removed newest first, and only while none of its pages is `needed`, so after a crash
-every patch still has the page that it applies to. And a logged page that a stored page refers to is always `needed`.
-After a restart, all logged pages count as `needed`.
+`node.upkeep.page_collector` empties the logs in periodic *rounds*. It first writes out, as whole pages, the logged
+pages that are still in use (`needed`).
 """
 
 from __future__ import annotations
@@ -27,7 +25,8 @@ _BUSY_WRITES: Final = 4
 """A key's page changes are logged once it has had this many writes in one round. With fewer, a log would save
 little."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
-"""The share of the logs' memory for this node's own writes. The rest is for peers' entries, which save more work."""
+"""The logs' memory limit for this node's own writes. The rest is reserved for entries from peers, where logging saves
+more work."""
 _number: Final = attrgetter("number")
 
 
@@ -36,7 +35,7 @@ def _weight(entry: bytes) -> int:
 
 
 class PageLogs:
-    """Holds the logs, within a bound on their memory, and decides which keys are logged."""
+    """Holds all keys' logs of changed pages within a memory limit, and decides which keys are busy enough for a log."""
 
     def __init__(self, commits: CommitQueue) -> None:
         self._commits = commits
@@ -93,7 +92,8 @@ class PageLogs:
             log.use(root)
 
     def need(self, key: bytes, roots: Iterable[bytes]) -> None:
-        """Like `PageLog.use`, but also for `roots` whose entries are not sealed yet."""
+        """Mark the logged pages among `roots` as `needed`. Unlike `PageLog.use`, this also marks pages whose log
+        entries are not due for removal yet."""
         log = self.by_key.get(key)
         if log is not None:
             for root in roots:
@@ -128,7 +128,8 @@ class PageLogs:
 
 
 class LoggedPin:
-    """A `Pin` (snapshot) of the engine that also shows logged pages, but only to a scan of exactly their key."""
+    """A snapshot (`Pin`) of the engine that also includes the pages that exist only in logs. A scan finds such a page
+    only if its range is exactly that page's key."""
 
     def __init__(self, pin: Pin, logs: PageLogs, cached: Find) -> None:
         """`pin` must have just been taken, with no writes queued."""

@@ -3,7 +3,7 @@
 The latest pages of a busy key are only in its log (`page_logs`), but count as stored. A *holder* is a number under
 which unfinished work, such as a merge in many steps, protects its trees from garbage collection. Invariants:
 - If a page is stored, so are all pages below it. Children are written first, and parents are removed first.
-- A record or hint is stored only if its roots are. So checking a root is enough.
+- A record or hint is stored only if the root pages of its trees are, which implies that all its pages are.
 - `node.upkeep.page_collector` removes a page only if nothing has used it for `PAGES_KEPT_MS`.
 """
 
@@ -63,7 +63,8 @@ SELECTION_HOLDER: Final = -3
 _LAST_SELECTION_HOLDER: Final = -4
 """The holder numbers of filtered copies of a collection (`values.pages.selections`): in progress, and finished."""
 CONFLICT: Final = -5
-"""This holder and all lower numbers are for the scans that compute replies to conflicting puts (`conflicts`)."""
+"""The highest holder number for the scans that compute replies to conflicting puts. They also use lower numbers
+(`conflicts`)."""
 
 
 class Guard:
@@ -71,9 +72,9 @@ class Guard:
 
     def __init__(self, roots: Iterable[bytes]) -> None:
         self.roots = dict.fromkeys(roots)
-        """The roots of trees that must survive whole."""
+        """The root pages of the trees that garbage collection must keep entirely."""
         self.added: set[bytes] = set()
-        """The pages written since the collection began. Their children are in this set too, or in the trees of
+        """The pages written since the garbage collection began. Their children are in this set too, or in the trees of
         `roots`."""
 
 
@@ -90,7 +91,7 @@ class PageStore:
         self._clock = clock
         self._count = count
         self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
-        """Pages of any key by id, encoded and perhaps decoded. A cached page is not necessarily stored."""
+        """Maps a page id to the page's bytes and, if decoded, its rows. A cached page is not necessarily on disk."""
         self._cached_bytes = 0
         self._find_cached: Callable[[bytes], bytes | None] = self.cached
         self.logs = PageLogs(commits)
@@ -100,7 +101,8 @@ class PageStore:
         self.may_log: Callable[[bytes], bool] = lambda key: False
         """Returns True if a key's pages may be logged. `PageTransfer` sets this and the other network callbacks."""
         self._last_roots: dict[bytes, list[bytes]] = {}
-        """For each storage key, the roots of its last record, known to be stored. The next write builds on them."""
+        """For each storage key, the root pages of its last record. They are known to be stored, which saves the next
+        write a disk read."""
         self._young_rows = 0
         self.on_rows_cached: Callable[[], None] = _ignore
         """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
@@ -118,7 +120,8 @@ class PageStore:
         self.own_record: Callable[[bytes], Record | None] = lambda key: None
         """Returns this node's record of a storage key, into which peers' records are merged."""
         self._held_trees: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
-        """For each storage key and holder, the trees that the holder works on, and until when they are kept."""
+        """For each storage key and holder (unfinished work), the trees that it protects, and when that protection
+        ends."""
         self._merges: dict[bytes, Merge] = {}
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._keys_being_merged: set[bytes] = set()
@@ -126,8 +129,8 @@ class PageStore:
         """For each storage key, the latest filtered copies of its collection (`values.pages.selections`)."""
 
     def of(self, key: bytes, may_wait: bool = False) -> PageSet:
-        """Return the pages of a key. With `may_wait`, the caller must pass any `PagesMissing` to `ColdPages.warms`
-        first.
+        """Return the pages of a key. With `may_wait`, uncached pages may raise `PagesMissing`, which the caller must
+        first pass to `ColdPages.warms`.
         """
         pages = PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
         if may_wait and self._cold_reads.is_on:
@@ -138,7 +141,8 @@ class PageStore:
         return page not in self._cache and bool(self.cold_rows(key, page))
 
     def cold_rows(self, key: bytes, page: bytes) -> list[Row]:
-        """The cold rows that `encoded` would read: the page itself, or the one from which a logged page is built."""
+        """Return the uncached rows that `encoded` would read: the page itself or, for a logged page, the stored page
+        that its patches apply to."""
         own = self.logs.by_key.get(key)
         ids: list[bytes] = []
         if own is None or page not in own.pages:
@@ -175,8 +179,8 @@ class PageStore:
         self._restore(key, [page])
 
     def restore(self, error: StorageError) -> None:
-        """Call this when a write fails. If pages were missing, it fetches them, and has the key's other pages
-        verified."""
+        """Call this when a write fails. If pages were missing, this fetches them from peers, and schedules a check of
+        the key's other pages."""
         if isinstance(error, PagesMissing):
             self._restore(error.pages.key, error.ids)
 
@@ -239,12 +243,13 @@ class PageStore:
             self.logs.need(key, [root])
 
     def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
-        """Protect the trees `roots` from a garbage collection that begins now, and have their logged pages stored."""
+        """Protect the trees `roots` from a garbage collection that begins now. Their logged pages become `needed`."""
         self.guards[key] = Guard(roots)
         self.logs.need(key, roots)
 
     def _missing_roots(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
-        """The `roots` that are not stored. The others are protected as by `keeps`, usually without a disk read."""
+        """Return the `roots` that are not stored. Like `keeps`, protect the others from garbage collection, but usually
+        without a disk read."""
         missing, known = [], self._last_roots.get(key)
         for root in roots:
             if known is not None and root in known:
@@ -254,7 +259,7 @@ class PageStore:
         return missing
 
     def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
-        # Keep only the last two, because a record lists its members' trees after any others.
+        # Keep only the last two roots: those of the members' trees, which a record lists after any other trees.
         self._last_roots[key] = roots[-2:]
         if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
             self._last_roots.clear()
@@ -290,7 +295,7 @@ class PageStore:
         return None
 
     def require_short_merge(self, key: bytes, record: Record) -> None:
-        """Raise `LongMerge` if merging `record` into this node's would block the event loop."""
+        """Raise `LongMerge` if merging `record` into the local record would block the event loop."""
         own = self.own_record(key)
         if own is None or own == record:
             return
@@ -298,7 +303,7 @@ class PageStore:
             raise LongMerge(self.of(key), roots_of(record.elements), record)
 
     def cold_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
-        """The cold rows at which the first steps of a merge would stop."""
+        """Return the uncached rows that the first steps of merging `own` and `record` would have to wait for."""
         try:
             if self._cold_reads.is_on and own is not None and (is_paged(own) or is_paged(record)):
                 list(islice(merging(self.of(key, True), own, record, self._last_merge(key)), SHORT_MERGE_STEPS + 1))
@@ -318,7 +323,8 @@ class PageStore:
             return False  # Missing pages are handled later, when the merge itself runs.
 
     async def prepare_merge(self, key: bytes, record: Record, pause: Callable[[], Wait[None]]) -> bool:
-        """Merge `record` with this node's in steps, and keep the result for `synced`. Returns False if that fails."""
+        """Merge `record` with the local record in short steps, and cache the result for `synced`. Returns False if that
+        fails."""
         self._keys_being_merged.add(key)
         try:
             await self._warm_differences(key, self.own_record(key), record)
@@ -336,7 +342,7 @@ class PageStore:
         return True
 
     async def _warm_differences(self, key: bytes, own: Record | None, record: Record) -> None:
-        """Warm the pages that only one of the two records has, level by level, up to `_WARMED_PAGES_MAX` on each."""
+        """Prefetch the pages that only one of the two records has, at most `_WARMED_PAGES_MAX` for each tree level."""
         if own is None or not self._cold_reads.is_on:
             return
         differing = set(roots_of(own.elements)) ^ set(roots_of(record.elements))
@@ -407,7 +413,8 @@ class PageStore:
         return Wait(start)
 
     def save(self, pages: PageSet, holder: int, roots: list[bytes]) -> int:
-        """Store the new pages of unfinished work, and `hold` its trees. Returns the size of those pages."""
+        """Store the pages that unfinished work has created so far, and protect its trees `roots` from garbage
+        collection. Returns the size of the new pages."""
         sources, ids, new = self._new_pages(pages, roots)
         made = [one.encoded for one in new]
         self.put_all(pages.key, ids, made, sources)
@@ -452,8 +459,8 @@ class PageStore:
         self.stage(key, [page], children)
 
     def commit(self, pages: PageSet, record: Record) -> PagesPush | None:
-        """Queue the new pages of `record` for writing. Returns a message that takes them to the other replicas ahead of
-        the record, or None if there are none or too many."""
+        """Queue the new pages of `record` for writing. Returns a message that sends them to the other replicas ahead of
+        the record, or None if there are no new pages or too many."""
         key, own = pages.key, roots_of(record.elements)
         roots = own + pages.shown
         if not roots:
@@ -559,8 +566,8 @@ class PageStore:
         self.on_written()
 
     def store_needed(self, key: bytes) -> None:
-        """Move one page that must be kept (`needed`) from the key's log to the engine. Its logged children are due
-        next."""
+        """Move one page that must be kept (`needed`) from the key's log to the engine. Its logged children become
+        `needed` in turn."""
         own = self.logs.by_key[key]
         page = own.needed.popitem()[0]
         try:

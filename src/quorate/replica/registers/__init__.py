@@ -1,1 +1,2 @@
-"""Stores `conflicts=none` keys: their records (`register_store`), and each group's log (`tail`, `tail_store`)."""
+"""Stores `conflicts=none` keys: their records (`register_store`), and each replica group's log (`tail`,
+`tail_store`)."""

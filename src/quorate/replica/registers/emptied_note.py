@@ -34,7 +34,7 @@ class EmptiedNote:
         """True if `notice` concerns keys in use. False if it concerns only old contents that are kept for a
         rollback."""
         self.votes_forgotten: Callable[[], bool] = lambda: False
-        """Returns True while the node has lost its Paxos votes and has not begun to bootstrap
+        """Returns True if the node has lost its Paxos votes and has not yet begun to copy its data from other replicas
         (`node.consistent.votes`)."""
         self.on_dropped: Callable[[], None] = lambda: None
 

@@ -1,4 +1,5 @@
-"""The messages within a group. A node handles them only if it uses the sender's ring version."""
+"""The consensus messages that the replicas (*voters*) of a replica group exchange. A node handles them only if it uses
+the sender's ring version."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ Voters = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=REPLICAS_MA
 
 
 class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The records that a leader has written in one iteration of its event loop."""
+    """An entry in a replica group's log: the records that the leader wrote in one iteration of its event loop."""
 
     ballot: Ballot
     """The leader's term, with the entry's number as `step`. Each of the records carries this ballot too."""
@@ -31,7 +32,7 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     needs_sync: bool = False
     """True if the entry must be synced before it is applied, even in a group whose majority is all its voters."""
     has_transaction: bool = False
-    """True if a transaction of several keys has written here. A backup holds such entries off."""
+    """True if the entry has writes of a multi-key transaction. Such entries wait while a backup pauses transactions."""
 
 
 def _check_entries(previous: Ballot, entries: list[Entry], checks: Checks) -> None:
@@ -52,7 +53,7 @@ class Prepare(GroupMessage, frozen=True, tag=200):
 
     term: Ballot
     last: Ballot
-    """The sender's last entry. A voter sends its tail back only if it ends later."""
+    """The ballot of the sender's last log entry. A voter sends its own entries back only if its log ends later."""
 
     is_light = True
 
@@ -65,7 +66,8 @@ class Promise(GroupMessage, frozen=True, tag=201):
     """False if the voter may have lost entries that it once accepted."""
     last: Ballot
     previous: Ballot
-    """The entry before `entries`: the candidate's last one if the voter has it, or else the voter's floor."""
+    """The ballot of the entry before `entries`. It is the candidate's last entry if the voter has that entry, and
+    otherwise the last entry that the voter has dropped from its log."""
     entries: list[Entry]
 
     def weigh(self) -> int:
@@ -80,7 +82,7 @@ class Accept(GroupMessage, frozen=True, tag=202):
 
     term: Ballot
     serial: Count
-    """Counts the leader's rounds in this term."""
+    """Numbers the leader's rounds of `Accept` messages in this term. The answer repeats the number."""
     previous: Ballot
     entries: list[Entry]
     floor: Ballot
@@ -92,7 +94,8 @@ class Accept(GroupMessage, frozen=True, tag=202):
     term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
     """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
     early_replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
-    """Answers to requests that the voter has forwarded. They hold only if it accepts this message."""
+    """Replies to the requests that the voter forwarded to the leader. They are valid only if the voter accepts this
+    message."""
     wants_answer: bool = True
 
     def weigh(self) -> int:
@@ -113,9 +116,9 @@ class Accepted(GroupMessage, frozen=True, tag=203):
     last: Ballot
     is_refusal: bool = False
     synced: Count = 0
-    """The last entry of this term on the voter's synced disk."""
+    """The number of the last entry of this term that the voter has synced to disk."""
     applied: Count = 0
-    """The last entry whose records are on the voter's synced disk."""
+    """The number of the last entry whose records the voter has applied to its storage and synced to disk."""
     is_read_only: bool = False
     """True if the voter's disk is full. It helps to decide earlier terms' entries, but takes no new records."""
 
@@ -123,16 +126,17 @@ class Accepted(GroupMessage, frozen=True, tag=203):
 
 
 class Hurry(GroupMessage, frozen=True, tag=204):
-    """Asks a voter to lead the group if nobody does, and to make its entries stable now, because the sender waits."""
+    """Asks a voter to become the leader if the group has none, and to get the pending entries decided and ready to
+    apply, because the sender is waiting for them."""
 
     term: Ballot = NO_BALLOT
-    """The sender's highest term, if it is a voter that takes part."""
+    """The highest term that the sender has promised, or `NO_BALLOT` if it is not an active voter of the group."""
 
     is_light = True
 
 
 class Drained(GroupMessage, frozen=True, tag=205):
-    """Tells the sender of a `Hurry` that the group has handed over all keys that the current plan takes from it."""
+    """Answers a `Hurry`: the group has handed over all the keys that the running ring change moves to other groups."""
 
     is_light = True
 
@@ -144,7 +148,7 @@ class LoadReply(PeerReply, frozen=True, tag=207):
 
 
 class LoadAsk(PeerRequest, frozen=True, tag=206):
-    """Asks a voter for its stored record of a key, unless that has this `digest`."""
+    """Asks a voter for its stored record of a key. The reply omits the record if it matches `digest`."""
 
     key: StorageKey
     digest: Hash

@@ -1,7 +1,8 @@
 """This node's *registers*: the records of `conflicts=none` keys.
 
-Records come from a group's tail, or by repair and transfer, and are stored if their ballot is higher. A node that may
-have lost some *abstains*: its copies do not count towards a majority (`node.consistent.votes`).
+Records come from a replica group's log (its *tail*), or from repair and transfer. A record is stored only if its ballot
+is higher than the local copy's. A node that may have lost records *abstains*: its copies do not count towards a
+majority (`node.consistent.votes`).
 """
 
 from __future__ import annotations
@@ -79,9 +80,11 @@ class RegisterStore:
         self._pages = pages
         self._recent = recent
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
-        """Storage key → a recent register, encoded and decoded. A transaction's second write of a key finds it here."""
+        """Caches recent registers by storage key, encoded and decoded, so a transaction's second write need not
+        decode."""
         self._older: dict[bytes, tuple[bytes, Register]] = {}
-        """The part of that cache which is being evicted, one entry at a time. All at once would take milliseconds."""
+        """The older part of the `_decoded` cache. It is evicted entry by entry, because freeing it in one go would take
+        milliseconds."""
         self._decoded_bytes = 0
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
@@ -108,7 +111,8 @@ class RegisterStore:
         return self.stored(key)
 
     def stored(self, key: bytes) -> Held:
-        """Like `held`, for a copy that does not leave this node before the queued writes are stored."""
+        """Like `held`, but does not flush a queued write. The caller must not send the copy to another node or a client
+        until the queued writes are stored."""
         try:
             stored = self._records.read(key)
             if stored is None:
@@ -120,14 +124,15 @@ class RegisterStore:
             raise DamagedRecord(str(error)) from error
 
     def unstored(self, key: bytes, body: bytes) -> Held:
-        """Decode a record that is only in a group's tail so far. Raises `DamagedRecord`."""
+        """Decode a record that is in a replica group's log, but not yet in storage. Raises `DamagedRecord`."""
         try:
             return Held(self._decode(key, body), 0, 0, body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
 
     def apply(self, key: bytes, body: bytes) -> None:
-        """Store a decided record from a group's tail, unless a later one is here. Raises `StorageError`."""
+        """Store a decided record from a replica group's log, unless the local record is newer. Raises
+        `StorageError`."""
         try:
             register = self._cached(key, body) or decode_register(body)
         except msgspec.DecodeError as error:

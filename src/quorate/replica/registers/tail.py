@@ -1,8 +1,8 @@
-"""One voter's copy of a group's tail, without any IO.
+"""One voter's copy of a *tail*: the recent entries of a replica group's log. This module does no IO.
 
 Entries are numbered from 1, and each carries the term of the leader that made it. A term begins with an empty entry.
-So, as in Raft, two tails that share an entry share all before it, and of a majority's tails the one with the highest
-last ballot has every decided entry. Four numbers move along a tail:
+So, as in Raft, two tails that share an entry share all before it, and among the tails of any majority, the one with the
+highest last ballot has every decided entry. Four positions advance along a tail:
 
     floor ≤ applied ≤ stable ≤ end
 
@@ -37,15 +37,16 @@ def numbered(term: Ballot, number: int) -> Ballot:
 
 
 class Ahead:
-    """The stable records that a voter stores a few at a time, so that applying their entries later is quick."""
+    """Tracks the decided records that a voter writes to storage early, a few at a time, so that applying their log
+    entries later is quick."""
 
     def __init__(self) -> None:
         self.last = 0
-        """The last entry whose records are `waiting` or `stored`."""
+        """The number of the last log entry whose records have been added to `waiting` or `stored`."""
         self.waiting: dict[bytes, bytes] = {}
         self.stored: dict[bytes, bytes] = {}
         self.appended = 0
-        """How many records the tail has gained since some were last stored."""
+        """How many records were appended to the log since `TailStore.store_ahead` last stored any."""
 
 
 class Tail:
@@ -60,12 +61,13 @@ class Tail:
         self.applied = self.stable = 0
         self.size_bytes = 0
         self.recent: dict[bytes, bytes] = {}
-        """The latest record of each key that the entries after `applied` write."""
+        """The latest record of each key in the entries that have not been applied to storage yet."""
         self.term_ends: tuple[Ballot, ...] = ()
-        """The last entries of the latest finished terms. They show the fate of an entry that is already dropped."""
+        """The ballot of the last entry of each recently finished term. These show whether an entry that is no longer in
+        the log was decided or lost."""
         self.synced = NO_BALLOT
         self.synced_applied = 0
-        """`last` and `applied` as they were at the last sync of the disk."""
+        """`synced` and `synced_applied` are the values that `last` and `applied` had at the last sync of the disk."""
         self.ahead = Ahead()
 
     def after(self, number: int) -> list[Entry]:
@@ -75,22 +77,24 @@ class Tail:
         return self.entries[number - self.floor.step - 1]
 
     def ballot_at(self, number: int) -> Ballot:
-        """The ballot of an entry from the floor to the end."""
+        """Return the ballot of entry `number`, which must be between `floor` and `last`, inclusive."""
         return self.floor if number == self.floor.step else self.entry(number).ballot
 
     def has(self, ballot: Ballot) -> bool:
-        """True if this tail has the entry `ballot`. A dropped entry is decided, so every leader's matches it."""
+        """True if this tail has the entry `ballot`. An entry that was dropped counts as present: it was decided, so
+        every leader has the same entry."""
         number = ballot.step
         if number < self.floor.step:
             return ballot < self.floor
         return number <= self.last.step and self.ballot_at(number) == ballot
 
     def contradicts(self, ballot: Ballot) -> bool:
-        """True if a dropped entry was not decided after all: the group was abandoned, and now exists again."""
+        """True if `ballot` conflicts with an entry that this tail has already dropped as decided. That happens if the
+        group was abandoned, and later formed again."""
         return ballot.step <= self.floor.step and not self.has(ballot)
 
     def clear(self) -> None:
-        """Number the entries anew. The tail must be empty."""
+        """Restart the numbering of entries at 1. The tail must be empty."""
         self.floor = self.last = self.synced = NO_BALLOT
         self.applied = self.stable = self.synced_applied = 0
         self.term_ends, self.ahead = (), Ahead()
@@ -136,14 +140,16 @@ class Tail:
         return found
 
     def known_decided(self, floor: Ballot) -> int:
-        """The last entry that is certainly decided, given a leader's `floor` that this tail lacks."""
+        """Return the number of the last entry that is certainly decided, when the leader has dropped its entries up to
+        `floor` and this tail lacks that entry."""
         for entry in reversed(self.entries):
             if is_same_term(entry.ballot, floor):
                 return max(self.stable, entry.ballot.step)
         return self.stable
 
     def fate_of(self, ballot: Ballot) -> Fate:
-        """What has become of an entry that this voter made as a leader."""
+        """Return whether an entry that this voter created as leader was decided, was lost, is still open, or is
+        unknown."""
         number = ballot.step
         if number <= self.floor.step:
             if is_same_term(self.floor, ballot):

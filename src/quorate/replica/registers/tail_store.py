@@ -1,8 +1,8 @@
-"""Stores this node's tails, applies their entries to ordinary storage, and makes readers of that storage wait for them.
+"""Stores this node's *tails* (the logs of its replica groups), and applies their entries to ordinary storage.
 
-A tail is one row for its state and one for each entry. They go through the commit queue, so a crash keeps a prefix of
-the changes. An acknowledged write may for a moment be only in tails. So whatever scans or copies the storage of
-`conflicts=none` buckets must first call `when_applied`.
+A tail is stored as one row for its state and one row for each entry. The rows go through the commit queue, so a crash
+keeps a prefix of the changes. An acknowledged write may for a moment be only in tails. So whatever scans or copies the
+storage of `conflicts=none` buckets must first call `when_applied`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 class _Reader:
-    """Waits until some tails are applied as far as they reached when it arrived."""
+    """A reader of the storage that waits until the log entries which existed when it arrived have been applied."""
 
     def __init__(self, ends: dict[Tail, int], then: Callable[[bool], None], ends_ms: float) -> None:
         self.ends = ends
@@ -52,7 +52,8 @@ class _Reader:
 
 
 class TailStore:
-    """All tails of one node. Its methods change a tail in memory and queue the same change for the disk."""
+    """Holds the logs (*tails*) of this node's replica groups. The methods change a tail in memory and queue the same
+    change for the disk."""
 
     def __init__(
         self,
@@ -71,22 +72,23 @@ class TailStore:
         self._cold_reads = cold_reads
         self.tails: dict[tuple[int, ...], Tail] = {}
         self.busy: dict[Tail, None] = {}
-        """The tails that have entries."""
+        """The replica groups' logs that are not empty. The dict serves as an ordered set."""
         self.readers: list[_Reader] = []
         self.damaged = False
         self.forgot = 0
-        """This node may have lost entries that it accepted under ring versions up to this one; 0 if it has not."""
+        """The highest ring version under which this node may have accepted entries and then lost them, or 0 if none."""
         self.is_being_copied = False
         """True from the moment at which a backup begins to copy this store until transactions resume."""
         self.on_awaited: Callable[[Tail], None] = lambda tail: None
-        """Called with each tail for which a reader begins to wait."""
+        """Called with a tail when a reader starts waiting for that tail's entries to be applied."""
         self.on_gap: Callable[[], None] = lambda: None
         """Called when a tail skips entries that this node never applied."""
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
         self.on_forgot: Callable[[], None] = lambda: None
         self.may_go_on: Callable[[tuple[int, ...]], bool] = lambda voters: False
-        """Returns True if this node lacks only unsynced entries, and has stopped waiting for all of these voters."""
+        """Returns True if this node may vote in the group of these voters despite a loss: it can only have lost
+        unsynced entries, and has given up waiting to hear from all the voters."""
         self._failure = ""
         """Why the last attempt to apply entries has failed, or empty."""
         self._load()
@@ -123,7 +125,7 @@ class TailStore:
         return tail
 
     def remembers(self, tail: Tail) -> bool:
-        """False if this node may have lost entries of `tail`, and has accepted no leader's whole tail since."""
+        """False if this node may have lost entries of `tail`, and has not received a leader's complete log since."""
         return not self.forgot or tail.last.ring_version > self.forgot
 
     def counts_in_takeover(self, tail: Tail) -> bool:
@@ -137,7 +139,7 @@ class TailStore:
         return not self.remembers(self.of(tuple(sorted(placement.read_replicas))))
 
     def set_forgot(self, version: int) -> None:
-        """Raises `StorageError`."""
+        """Store a new value of `forgot`, or clear it if `version` is 0. Raises `StorageError`."""
         save_number(self._ports.engine, FORGOT_KEY, version or None)
         self.forgot = version
         self.on_forgot()
@@ -157,7 +159,8 @@ class TailStore:
                 self._registers.note_trace(key, body)
 
     def accept(self, tail: Tail, previous: Ballot, entries: list[Entry]) -> None:
-        """Make `entries` follow `previous`. If the tail lacks that entry, it must be the leader's floor."""
+        """Append the leader's `entries` after the entry `previous`, replacing any that conflict. If the tail lacks
+        `previous`, that must be the last entry which the leader has dropped."""
         dropped = [one.ballot for one in entries[: max(0, tail.floor.step - previous.step)]]
         if tail.contradicts(previous) or any(map(tail.contradicts, dropped)):
             self._drop_up_to(tail, tail.last)
@@ -180,16 +183,16 @@ class TailStore:
         tail.cut_after(last)
 
     def raise_floor(self, tail: Tail, floor: Ballot) -> None:
-        """Apply and drop the entries up to `floor`, which must be one of them."""
+        """Apply and drop the entries up to and including `floor`, which must be an entry of `tail`."""
         if floor.step > tail.floor.step:
             self.apply(tail, floor.step)
             self._drop_up_to(tail, floor)
 
     def abandon(self, tail: Tail) -> None:
-        """Drop all entries of a group that no longer exists. Its successors have the decided ones.
+        """Drop all entries of a group that no longer exists. The groups that replaced it have the decided entries.
 
-        A node that was removed as lost keeps its last writes, and hands them over with its records. It leaves out the
-        buckets in which a transaction may be undecided.
+        If this node was removed from the cluster as lost, it also applies its undecided entries, to hand them over with
+        its records. It skips the buckets in which a transaction may be undecided.
         """
         self.apply(tail, tail.last.step if len(tail.voters) == 1 else tail.stable)
         if not self._view.is_member:
@@ -228,10 +231,12 @@ class TailStore:
         self._failure = failure
 
     def store_ahead(self, tail: Tail) -> None:
-        """Store a few stable records, twice as many as the tail has gained. Call this after appending entries.
+        """Write a few decided records to storage early: twice as many as were just appended to `tail`. Call this after
+        appending entries.
 
-        Otherwise a checkpoint would store all of them at once, while every request waits. The entries do not count as
-        applied until then. A tail with few keys is left alone: the checkpoint stores only the last record of each.
+        Otherwise a checkpoint would store all of them at once, while every request waits. The entries count as applied
+        only at that checkpoint. A tail with few keys is skipped, because the checkpoint stores only each key's last
+        record.
         """
         ahead = tail.ahead
         if ahead.appended < _AHEAD_INTERVAL_RECORDS or self._cold_reads.is_on:
@@ -239,7 +244,8 @@ class TailStore:
         count, ahead.appended = 2 * ahead.appended, 0
         if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _AHEAD_KEYS_MIN:
             ahead.waiting, ahead.last = tail.records(max(tail.applied, ahead.last), tail.stable), tail.stable
-        while count and ahead.waiting and ahead is tail.ahead:  # A watcher of a key may have had the tail applied.
+        # Storing a watched key runs a callback that may apply the tail, which replaces `tail.ahead`.
+        while count and ahead.waiting and ahead is tail.ahead:
             key, body = ahead.waiting.popitem()
             count -= 1
             if not self._store(tail, key, body):
@@ -283,7 +289,7 @@ class TailStore:
         return False
 
     def roots(self, key: bytes) -> list[bytes]:
-        """The trees of pages that the tails' records of `key` refer to."""
+        """Return the root pages of the large collections that the records of `key` in the logs refer to."""
         bodies = [entry.records.get(key, b"") for tail in self.busy for entry in tail.entries]
         return [root for body in bodies if body and may_be_paged(body) for root in roots_in(body)]
 
@@ -324,7 +330,8 @@ class TailStore:
         self.wake_readers()
 
     def wake_readers(self) -> None:
-        """Apply what readers wait for, as far as it is stable, and answer those that are done or out of time."""
+        """Apply the stable entries that readers are waiting for, and answer the readers that are done or have timed
+        out."""
         now_ms, waiting = self._ports.clock.monotonic_ms(), []
         for reader in self.readers:
             for tail, end in list(reader.ends.items()):

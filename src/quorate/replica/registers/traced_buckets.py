@@ -55,7 +55,8 @@ class TracedBuckets:
             self._save()
 
     def note_all_before(self, id: int) -> None:
-        """Note that every bucket whose epoch (`metadata.bucket_epochs`) is below `id` may have any trace."""
+        """Assume from now on that every bucket whose epoch (`metadata.bucket_epochs`) is below `id` may have had
+        multi-key transactions of any kind."""
         if id > self._all_before:
             self._all_before = id
             self._save()

@@ -18,7 +18,7 @@ from quorate.replica.registers.traced_buckets import TracedBuckets
 
 
 class Withheld:
-    """Decides which records this node withholds because the operator has given it up."""
+    """Decides which records this node must not hand over after the operator has removed it as lost."""
 
     def __init__(self, ports: Ports, view: NodeView, traced: TracedBuckets) -> None:
         self._ports = ports
@@ -26,7 +26,7 @@ class Withheld:
         self._traced = traced
         self._leaves_in_order = False
         self.given_up = False
-        """True if the operator has given this node up. Hot paths check only this flag."""
+        """True if the operator has removed this node as lost. Hot paths check only this flag."""
         self.buckets: set[bytes] = set()
         """The buckets in which this node has found records to withhold since it left; at most `BUCKETS_NAMED_MAX`."""
         self.on_ring()
@@ -37,7 +37,7 @@ class Withheld:
             plan, given_up = ring.transition, me in ring.stopped
             self._leaves_in_order = plan is not None and plan.stage == Stage.READ_NEW and me in plan.leaving
             self._leaves_in_order &= not given_up
-        else:  # `owes_since_ms` is set for a node that was given up, but also if its whole region left normally.
+        else:  # `owes_since_ms` is set for a node removed as lost, but also if its whole region left normally.
             owes = any(gone.number == me and gone.owes_since_ms > LONG_AGO_MS for gone in ring.departed)
             given_up = owes and not self._leaves_in_order
         self.given_up = given_up and not self._ports.options.accept_partial_transactions

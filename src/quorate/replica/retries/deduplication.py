@@ -5,8 +5,8 @@ other side replaces the first attempt. The replacing write *ends* the put: it li
 its *name*, in `Sibling.ended`, which hides other attempts. But that list is short, and later writes push the id out.
 
 So each node that stores such a write also stores *deduplication entries*, outside the record (`deduplication_store`).
-If a later attempt appears beside a full list, the nodes are asked for entries about it
-(`node.common.parts.late_attempts`). Its name then goes back into the list, and hides the attempt.
+If a record has a later attempt, and another sibling's list is full, the nodes are asked for entries about that attempt
+(`node.common.parts.late_attempts`). If an entry exists, the put's name goes back into the list, and hides the attempt.
 
 Rejected: an unbounded list, which every write would store and send; refusing the retry, because every partition would
 then fail the puts in flight.
@@ -112,7 +112,7 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
 
 
 def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> bool:
-    """True if an entry that was added to the list `ended` since its state `earlier` may already have been pushed out.
+    """True if the list `ended` has grown so much since it was `earlier` that a new entry may have been pushed out.
 
     A merge can reorder entries, so to be safe this is True once the new entries fill half of the available room.
     """
@@ -123,15 +123,16 @@ def may_have_dropped_since(earlier: tuple[int, ...], ended: tuple[int, ...]) -> 
 
 
 def covered_entries(entries: list[DeduplicationEntry], clock: VersionVector) -> list[DeduplicationEntry]:
-    """The entries whose replacing write is covered by `clock`. The others would hide a value before its replacement has
-    arrived."""
+    """Return the deduplication entries whose replacing write is covered by `clock`. The others would hide a value
+    before its replacement has arrived."""
     return [one for one in entries if covers(clock, one[1], one[2])]
 
 
 def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
-    """Put the ids that deduplication entries report as ended back into the full `ended` lists of `record`.
+    """Hide the retries in `record` whose writes were already replaced, according to the deduplication entries. Their
+    ids are put back into the full `ended` lists that dropped them.
 
-    It is unknown which sibling descends from the ending write, so every sibling at least as new gets the id's hash.
+    It is unknown which sibling descends from the replacing write, so every sibling at least as new gets the id's hash.
     Returns the same object if nothing changes.
     """
     ended_at: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""Remembers the operation ids of the writes that this node has stored recently, to judge retries.
+"""Remembers the operation ids of the writes that this node has stored recently, to decide whether a retry is safe.
 
 A record forgets a write's id soon after the write is replaced. Applying that write again would undo later ones. So a
 retry that the record does not recognise is applied only with one of these proofs that no attempt is in the key's
@@ -38,8 +38,8 @@ GENERATION_ENTRIES_MAX: Final = 32_768
 _hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # With `int`, compiled code would convert each hash twice.
 _DELETE: Final = 1
 _UNLISTED: Final = 2
-"""Two values that take the place of a value's digest. `_DELETE` marks a delete, and `_UNLISTED` a write whose id a
-register no longer lists."""
+"""Sentinels that are stored instead of a value's digest. `_DELETE` marks a delete. `_UNLISTED` marks a write whose id
+has dropped out of a `conflicts=none` key's list of recent ids."""
 
 
 class RecentOperations:
@@ -50,8 +50,8 @@ class RecentOperations:
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
         self._ids: dict[Any, Any] = {}
-        """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a register's
-        write, which consensus may not have accepted."""
+        """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a write to a
+        `conflicts=none` key, because consensus may not have accepted that write."""
         self._older_ids: dict[Any, Any] = {}
         self._gaps: dict[int, float] = {}
         """Maps a key's hash to the time of its last *gap*: a merge that covered a write which this node never stored,
@@ -96,7 +96,7 @@ class RecentOperations:
                 self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
-        """Remember ids that a register has stopped listing."""
+        """Remember the ids that have dropped out of a `conflicts=none` key's list of recent operations."""
         for operation in operations:
             self._remember(key, operation, _UNLISTED)
 
@@ -137,8 +137,8 @@ class RecentOperations:
         return not shows(record, request.operation)
 
     def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
-        """True if `request` has the id of a replaced write, and may have had the same value, but is not flagged as a
-        retry.
+        """True if `request` is not flagged as a retry, but has the id of a replaced write that may have had the same
+        value.
 
         It may then be a retry that was already applied, or a different write that wrongly reuses the id. `listed` holds
         the ids that a `conflicts=none` key lists.
@@ -157,7 +157,8 @@ class RecentOperations:
         if shows(record, request.operation):
             return False
         if self._value_digest(key, request.operation):
-            # This node has stored a write with this id: with another value, or while the bucket had `conflicts=none`.
+            # This node has stored a write with this id, either with another value or while the bucket had
+            # `conflicts=none`.
             return True
         seen = request.context.clock if request.context is not None else {}
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)

@@ -4,7 +4,7 @@
     "due timer "  time  storage key    the key becomes due when the collector's horizon reaches this time
 
 A write makes its key due in the same batch, unless it stores one plain value without a TTL. Rows are only reminders: a
-needless one costs a read, and the scrub replaces a missing one.
+needless one costs a read, and the scrub (a slow scan of all records) adds a missing one.
 """
 
 from __future__ import annotations
@@ -29,16 +29,18 @@ def _timer(time_ms: int, key: bytes) -> bytes:
 
 
 class DueKeys:
-    """The list of due keys. Changes join the commit queue's next batch. Methods that read raise `StorageError`."""
+    """The stored list of keys that garbage collection must examine. Changes join the commit queue's next batch. Methods
+    that read raise `StorageError`."""
 
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
         self._commits = commits
         self._recent: set[bytes] = set()
-        """Some keys that are known to be due. Their further writes need no row."""
+        """A cache of keys that are already listed as due, so that further writes to them need not add the row again."""
         self._recent_bytes = 0
         self._first_timer = _TIMERS
-        """No timer sorts before this. Scans begin here, because the engine is slow to skip removed rows."""
+        """A lower bound on the keys of the timer rows. Scans begin here, because the engine is slow to skip removed
+        rows."""
 
     def note_write(self, key: bytes, body: bytes) -> None:
         if not is_permanent(body) and key not in self._recent:
@@ -52,7 +54,8 @@ class DueKeys:
         self._commits.put_meta(_KEYS + key, b"")
 
     def remove(self, key: bytes) -> None:
-        """Call this in the iteration of the event loop that has read the record, or a newer write would be missed."""
+        """Remove `key` from the list. Call this in the same iteration of the event loop in which its record was read,
+        or a newer write could be missed."""
         self._recent.discard(key)
         self._commits.put_meta(_KEYS + key, None)
 
@@ -65,7 +68,8 @@ class DueKeys:
         self._commits.wait(False, no_waiter, None)
 
     def fire_timers(self, horizon_ms: int) -> bool:
-        """Make some keys due whose timers are before `horizon_ms`. Returns False if there are none."""
+        """Fire one batch of the timers before `horizon_ms`, which makes their keys due. Returns False if there are
+        none."""
         self._commits.flush()
         rows = self._rows(self._first_timer, _timer(horizon_ms, b""))
         for row in rows:
@@ -76,7 +80,7 @@ class DueKeys:
         return bool(rows)
 
     def between(self, start: bytes, end: bytes) -> list[bytes]:
-        """The first due keys with start ≤ key < end."""
+        """Return the first `SWEEP_CHUNK_RECORDS` due keys with start ≤ key < end."""
         return [row[len(_KEYS) :] for row in self._rows(_KEYS + start, _KEYS + end)]
 
     def _rows(self, start: bytes, end: bytes) -> list[bytes]:

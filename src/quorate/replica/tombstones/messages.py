@@ -45,7 +45,8 @@ class CollectReply(PeerReply, frozen=True, tag=26):
 
 
 class Collect(PeerRequest, frozen=True, tag=25):
-    """Tells a replica to remove siblings deleted or expired before `horizon_ms` from each unchanged record."""
+    """Tells a replica to purge the siblings that were deleted or expired before `horizon_ms`. A listed record is
+    skipped if it no longer has the given digest."""
 
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
@@ -68,7 +69,7 @@ class CollectAsk(PeerRequest, frozen=True, tag=24):
     horizon_ms: Count
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=COLLECT_ENTRIES_MAX)]
     stamp: Hash
-    """Identifies this removal."""
+    """The number that identifies this removal of tombstones (see `stamps`)."""
     again: bool
     """True in the second round of confirmations, which begins `collect_quiet_ms` after all members have confirmed the
     first."""
@@ -114,7 +115,7 @@ class HoldsAsk(PeerRequest, frozen=True, tag=46):
 
 
 class HoldsTreesAsk(PeerRequest, frozen=True, tag=248):
-    """Like `HoldsAsk`, for all records of some Merkle trees. An entry is (partition, scheme, root)."""
+    """Like `HoldsAsk`, but asks about all records of whole Merkle trees. An entry is (partition, scheme, root hash)."""
 
     entries: Annotated[list[tuple[Partition, Count, Hash]], Meta(max_length=HOLDS_ENTRIES_MAX)]
 

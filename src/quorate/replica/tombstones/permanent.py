@@ -26,7 +26,7 @@ _TEXT_8: Final = 0xD9
 _ARRAY_16: Final = 0xDC
 _RECORD_FIELDS: Final = 3
 _ELEMENT_BYTES_MIN: Final = 23
-"""An element's actor and time alone take 18 bytes."""
+"""A lower bound on the encoded size of a collection element. Its actor and time alone take 18 bytes."""
 _SIBLING_FIELDS: Final = 10
 _KIND_FIELD: Final = 5
 """The position of `Sibling.kind`, which `expiry_ms` follows."""

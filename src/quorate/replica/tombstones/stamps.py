@@ -34,12 +34,12 @@ _TIME_MASK: Final = (1 << TIME_BITS) - 1
 
 
 def make_stamp(last_number: int, time_ms: int) -> int:
-    """The stamp of a collection at `time_ms`, by a ring that has issued member numbers up to `last_number`."""
+    """Make the stamp of a garbage collection at `time_ms`. `last_number` is the highest member number issued so far."""
     return last_number << TIME_BITS | time_ms
 
 
 def time_of(stamp: int) -> int:
-    """The time of a stamp, in Unix milliseconds. Everything that its collection removed is older."""
+    """The time of a stamp, in Unix milliseconds. Everything that its garbage collection removed is older."""
     return stamp & _TIME_MASK
 
 
@@ -56,11 +56,11 @@ class CollectionStamps:
         self._latest_ms = {partition: max(map(time_of, pair)) for partition, pair in stored.items()}
         """Partition → the latest time of any stamp that this store has seen."""
         self.missed = {partition: pair[1] for partition, pair in stored.items() if pair[0] < pair[1]}
-        """Maps each partition in which this store has missed a collection to the stamp of the latest such collection.
-        Usually empty."""
+        """Maps each partition in which this store has missed a garbage collection to the stamp of the latest such
+        collection. Usually empty."""
 
     def next_stamp(self, partitions: Iterable[int], last_number: int, horizon_ms: int) -> int:
-        """The stamp for a new collection in `partitions`, by a ring with member numbers up to `last_number`."""
+        """Make the stamp for a new garbage collection in `partitions`. `last_number` is the highest member number."""
         return make_stamp(last_number, max(horizon_ms, self.latest_ms(partitions) + 1))
 
     def latest_ms(self, partitions: Iterable[int]) -> int:
@@ -73,8 +73,8 @@ class CollectionStamps:
             self._latest_ms[partition] = max(self._latest_ms.get(partition, 0), time_ms)
 
     def may_confirm(self, partitions: Iterable[int], stamp: int) -> bool:
-        """True if this store may agree to the collection `stamp`. In each of `partitions`, the stamp must be later than
-        the last confirmed one, and the store must have missed no collection."""
+        """True if this store may agree to the garbage collection `stamp`. In each of `partitions`, the stamp must be
+        later than the last confirmed one, and the store must have missed no collection."""
         return all(partition not in self.missed and self._is_above(partition, stamp) for partition in partitions)
 
     def _is_above(self, partition: int, stamp: int) -> bool:
@@ -89,7 +89,7 @@ class CollectionStamps:
         )
 
     def confirm(self, partitions: Iterable[int], stamp: int) -> None:
-        """Record that this store agrees to the collection with `stamp`."""
+        """Record that this store agrees to the garbage collection with `stamp`."""
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed < stamp, "stamps are confirmed in ascending order"
@@ -97,15 +97,15 @@ class CollectionStamps:
         self.observe_time(partitions, time_of(stamp))
 
     def record_all_confirmed(self, partitions: Iterable[int], stamp: int) -> None:
-        """Record that all members have confirmed the collection `stamp`. From now on, any replica may remove the
-        records that it covers."""
+        """Record that all members have confirmed the garbage collection `stamp`. From now on, any replica may remove
+        the records that it covers."""
         for partition in partitions:
             confirmed, collected = self.stamps.get(partition, NONE)
             assert confirmed >= stamp, "a collection follows its proof"
             self._set(partition, (confirmed, max(collected, stamp)))
 
     def merge_peer_stamps(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
-        """Merge a peer's stamps, and return the partitions in which the peer knew of a later collection.
+        """Merge a peer's stamps, and return the partitions in which the peer knew of a later garbage collection.
 
         `number` is this node's member number, used to ignore collections from before the node joined. Pass 0 if the
         store is empty. It then counts as having missed every collection, so peers do not assume that the records it
@@ -125,7 +125,7 @@ class CollectionStamps:
         return news
 
     def reset_single_node_stamps(self, theirs: Mapping[int, Stamps]) -> list[int]:
-        """Reset the stamps from the cluster's time as a single node that differ from a peer's. Returns their
+        """Reset the stamps that differ from a peer's and date from when the cluster had a single node. Returns their
         partitions.
 
         Only the founding node calls this. Every later member adopted those stamps when it joined. So a difference means
@@ -141,7 +141,8 @@ class CollectionStamps:
         return differing
 
     def catch_up(self, partition: int) -> None:
-        """Record that this store no longer holds anything that the missed collection in `partition` removed."""
+        """Record that this store has caught up in `partition`: it holds nothing that the missed garbage collection
+        removed."""
         collected = self.missed.pop(partition)
         self._set(partition, (collected, collected))
 
