@@ -11,19 +11,19 @@ in stages) makes all copies equal before the mode changes:
 
 This is enough because a node refuses writes from an older ring. A node's walk therefore sees every copy from before the
 plan, and all replicas end up with their merge. With `conflicts=none` that is the highest ballot, which includes every
-decided write. A write during the plan is on a majority, where the first proposer finds it, or has replaced all
-undecided proposals on all replicas. Records lose their ballots before a bucket returns to `conflicts=none`.
+decided write. A write made during the plan either is on a majority, where the first proposer finds it, or has replaced
+all undecided proposals on all replicas. Records lose their ballots before a bucket returns to `conflicts=none`.
 
 Four cases need more care:
 
 - A delete's tombstone could beat a concurrent value in the new mode. So its timestamp is set to just after the writes
   that its context covers. The actual time of the delete goes into `expiry_ms`, and the grace period counts from it.
-- A retried put can leave one sibling for each attempt. All stay, with the TTL that readers see, because a follow-up
-  write (`values.plain.second_round`) of one may remove the others. If a late attempt would beat the latest value, that
-  value's timestamp is raised. During the plan, a follow-up write therefore always creates a new version.
+- A retried put can leave one sibling for each attempt. All stay, with the TTL that readers see, because one attempt's
+  follow-up write (`values.plain.second_round`) may remove the others. If a late attempt would beat the latest value,
+  that value's timestamp is raised. During the plan, a follow-up write therefore always creates a new version.
 - A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
-  TTL. Elements that a string's TTL has expired would reappear if that string were dropped. So the string beats a
-  tombstone. If it loses to another string, the walk (or a restore from a backup) removes those elements.
+  TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So the string beats
+  a tombstone. If it loses to another string, the walk (or a restore from a backup) removes those elements.
 - A concurrent string can also extend the TTL of elements. That TTL is then copied into their `Expiry` entries and the
   latest string. This needs no new version, since of two copies of an entry, the one with the longer TTL wins a merge.
   To shorten an entry's TTL, its timestamp is raised by one.
@@ -121,8 +121,8 @@ def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
 
 
 def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
-    """The TTL entry (`Expiry`) that `element` holds. None if it holds none, or one from before the key last expired
-    (`values.expiry.key_epochs`)."""
+    """The TTL entry (`Expiry`) that `element` holds. None if it holds no such entry, or if the entry dates from before
+    the key last expired (`values.expiry.key_epochs`)."""
     expiry = element.value
     return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 

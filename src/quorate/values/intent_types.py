@@ -51,7 +51,7 @@ class Pending(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Makes a put a step of a transaction. `values.transactions.protocol` lists the actions."""
+    """The extra fields of a put that is a step of a transaction. `values.transactions.protocol` lists the actions."""
 
     action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0

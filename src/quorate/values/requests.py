@@ -24,7 +24,8 @@ from quorate.values.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""An `age_ms` that marks a first attempt which has `repeated` set, because its retries may follow much later."""
+"""A special `age_ms` for a first attempt that is nevertheless flagged `repeated`, because its retries may follow much
+later."""
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -58,8 +59,7 @@ class PutRequest(PlainPutRequest, frozen=True):
     """Changes to a counter or collection (`values.elements.changes`). A put with changes has no `value` and no
     `operation`."""
     condition: Annotated[int, Meta(ge=ALWAYS, le=IF_UNCHANGED)] = ALWAYS
-    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `node.common.context` was read. It needs a `conflicts=none`
-    bucket."""
+    """`IF_ABSENT`, `IF_PRESENT`, or `IF_UNCHANGED` since `context` was read. It needs a `conflicts=none` bucket."""
     expiry_ms: Count = 0
     """When the value expires, in Unix milliseconds. If it is not 0, it overrides `ttl_ms`."""
     age_ms: Annotated[int, Meta(ge=FIRST_ATTEMPT, le=2 * AGE_MAX_MS)] = AGE_UNKNOWN

@@ -1,4 +1,4 @@
-"""Computes a replica's conflict reply to a put that should have replaced a large collection, but had not seen it.
+"""Computes a replica's reply to a put that should replace a large collection which the put's coordinator had not seen.
 
 The coordinator then sends a follow-up write that removes the collection (`values.plain.second_round`). For that it
 needs each actor's increments (*counter shards*, `values.crdt.sums`), or each actor's first write. Finding either takes
@@ -35,17 +35,17 @@ _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int,
 
 @dataclass(frozen=True)
 class PagedConflict:
-    """A conflict reply that is unfinished, because it needs a pass over the pages of the record `merged`."""
+    """A replica's unfinished reply to a conflicting put. Finishing it requires a scan of the pages of `merged`."""
 
     key: bytes
     merged: Record
     keeps_elements: bool
     others: Context
-    """What conflicts with the put, as far as the record shows it without its pages."""
+    """The versions that conflict with the put, as far as they can be found without reading the record's pages."""
 
 
 def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | PagedConflict:
-    """`found`, the reply computed from `merged` alone, or a `PagedConflict` if the reply also needs the pages."""
+    """Return the reply `found`, or a `PagedConflict` if the pages of `merged` must be scanned to complete it."""
     trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
     return (
         PagedConflict(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
@@ -53,7 +53,8 @@ def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> To
 
 
 def told_by_trees(conflict: PagedConflict) -> Told | None:
-    """A reply with the collection's tree roots, if it has too many counter shards to list. If None, use `telling`."""
+    """If the collection has too many counter shards to list, return a reply with the roots of its trees instead.
+    Otherwise return None, and the caller must compute the reply with `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
     if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
         return None
@@ -61,8 +62,8 @@ def told_by_trees(conflict: PagedConflict) -> Told | None:
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """A record that, when merged, removes the members that replicas have reported in `told`. It keeps the trees of
-    `copies`, to record which increments were reset (`reset_trees`)."""
+    """Build a record that, when merged, removes the members that replicas have reported in `told`. It keeps the trees
+    of `copies`, to record which increments were reset (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
@@ -79,7 +80,7 @@ def _may_have_sums(rows: Rows) -> bool:
 
 
 def telling(pages: PageSet, conflict: PagedConflict) -> Divided[Told]:
-    """The steps that compute the reply from all elements of the record. Raises `PagesMissing`."""
+    """Compute the conflict reply by scanning the collection's pages, and yield between steps. Raises `PagesMissing`."""
     merged, others, trees = conflict.merged, conflict.others, trees_of(conflict.merged)
     clock, resets = merged.clock, list(others.marks)
     if conflict.keeps_elements:

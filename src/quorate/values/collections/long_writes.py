@@ -1,7 +1,8 @@
 """Computes a write of many members in steps, between which the node serves other requests.
 
 Each step is an ordinary write of some members, on the result of the previous step. All steps use the same dot and time,
-so they form one write. Nothing is visible until the real write runs and uses the result (`IncrementalWrite`).
+so they form one write. Readers see nothing until the request itself runs and stores the precomputed result
+(`IncrementalWrite`).
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ Steps = Iterator[list[bytes]]
 def precomputing(
     pages: PageSet, record: Record | None, incremental: IncrementalWrite, rules: Rules, fanout: int
 ) -> Steps:
-    """The steps that compute `incremental`, unless the write cannot be divided. They may raise `PagesMissing`."""
+    """Compute the write `incremental` in steps, or do nothing if it cannot be divided. May raise `PagesMissing`."""
     if not fanout:
         return
     roots = [] if record is None else layout.roots_of(record.elements)

@@ -74,7 +74,7 @@ class Members:
         return self.slice(begin, end)[:: -1 if reverse else 1]
 
     def chunk_members(self) -> int:
-        """How many members to read in one iteration of the event loop."""
+        """Return how many members a caller should read in one iteration of the event loop."""
         return max(_CHUNK_MEMBERS_MAX, len(self.elements))
 
     def each(self, reverse: bool = False) -> Iterator[Element]:

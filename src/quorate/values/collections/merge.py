@@ -36,7 +36,7 @@ class _Side(NamedTuple):
     clock: VersionVector
     trees: Trees
     new_resets: Elements = ()
-    """The trees that record counter resets (`reset_trees`), which this side lacks and gets from the other."""
+    """The trees of counter resets (`reset_trees`) that only the other side has, and that the merge adds to this one."""
 
     @property
     def roots(self) -> list[bytes]:
@@ -50,7 +50,7 @@ class _Side(NamedTuple):
 
 
 class Merge(NamedTuple):
-    """A finished merge, with its inputs, on which the next merge can build."""
+    """The result and the inputs of a finished merge. The next merge of the key can start from this result."""
 
     record: Record
     sides: tuple[_Side, _Side]
@@ -63,7 +63,8 @@ class Merge(NamedTuple):
 
 
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
-    """Merge two records in one step. A result that equals `left` or `right` is that object. Raises `PagesMissing`.
+    """Merge two records in one step. If the result equals `left` or `right`, that same object is returned. Raises
+    `PagesMissing`.
 
     The result is paged if either side is, so that copies with the same elements end up with the same bytes.
     """
@@ -143,9 +144,11 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
 
 
 def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
-    """Return `earlier` if the new merge can build on it, with its sides in the order of `sides`. Otherwise None.
+    """Return the `earlier` merge, with its sides ordered like `sides`, if the new merge can start from it. Otherwise
+    return None.
 
-    It can if neither side has since received writes or counter resets that only the other side had.
+    The earlier merge is usable if neither side has since received writes or counter resets that only the other side
+    had.
     """
     if earlier is None or any(paged_in(top).fanout != fanout for top in earlier.trees.values()):
         return None
@@ -174,7 +177,7 @@ def _plan(
     earlier: Merge | None,
     sides: tuple[_Side, _Side],
 ) -> tuple[Element | None, _Changes]:
-    """The tree that the merge of one type starts from, and the changes to apply to it."""
+    """Plan the merge of the collections of type `kind`. Returns the tree to start from, and the changes to apply."""
     for one, rest in ((base, other), (other, base)):
         # `one` has seen all of `rest`'s members, and `rest` none of `one`'s. So `one`'s tree is the result as it is.
         if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
@@ -206,7 +209,7 @@ def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen no element of `owner`'s tree. All elements from a builder share one dot
+    """True if `side` has seen no element of `owner`'s tree. All elements of a prebuilt tree share one dot
     (`values.pages.adoption`)."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
@@ -252,7 +255,7 @@ def _merged_again(
 
 
 def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Named:
-    """`merged`, with each side's counter resets (`reset_trees`) applied to increments that only the other has."""
+    """Apply each side's counter resets (`reset_trees`) to the increments in `merged` that only the other side had."""
     merged.update(reset_trees.with_resets_applied(pages, merged, one.new_resets, other.clock))
     merged.update(reset_trees.with_resets_applied(pages, merged, other.new_resets, one.clock))
     return merged

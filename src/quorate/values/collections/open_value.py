@@ -1,11 +1,12 @@
-"""An *open value*: a collection in a `conflicts=none` bucket, and changes that are not yet written to its record.
+"""An *open value* is a collection in a `conflicts=none` bucket, plus buffered changes that are not yet in its record.
 
-It is the fast path for the usual write, which assigns or removes a few members. It makes the same record as the general
-code (`partial_records.RecordWrite`), and leaves all else to that: conditions, increments, changes of TTLs, and records
-with anything hidden in them.
+It is the fast path for the usual write, which assigns or removes a few members. It produces the same record as the
+general code (`partial_records.RecordWrite`), which handles everything else: conditions, increments, changes of TTLs,
+and records with expired or hidden values.
 
 A write of a large collection copies and hashes a path of pages, however little it changes. So a leader collects the
-pushes, pops and XADDs of one batch here, and writes them together. The commands read it like any other collection.
+pushes, pops and XADDs of one batch here, and writes them together. Commands read an open value like any other
+collection.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 
 _EDITS_MAX: Final = 64
-"""A read by position walks through the edits, so the leader writes them once there are this many."""
+"""The most buffered edits in an open value. Each read by position iterates over them, so they must stay few."""
 _KINDS: Final = (HASH, LIST, SET, SORTED_SET, STREAM)
 _NO_RECORD: Final = Record({}, [])
 _NO_LIFETIME: Final = Expiry(0, 0)
@@ -57,10 +58,10 @@ def are_simple(changes: tuple[Change, ...]) -> bool:
 
 
 class _Base:
-    """The record that was opened, which all versions of an open value share."""
+    """The stored record underneath an open value's buffered edits. All versions of the open value share it."""
 
     def __init__(self, pages: PageSet, record: Record, heads: int, lifetime: Expiry, bucket_expiry_ms: int) -> None:
-        """The first `heads` elements hold the key's `lifetime`."""
+        """`lifetime` is the key's creation time and expiry. The record's first `heads` elements store it."""
         self.pages = pages
         self.record = record
         self.heads = heads
@@ -85,7 +86,7 @@ class _Edit:
         self.stored = stored
         """The member's elements in the record."""
         self.change = change
-        """The assignment of its new value, or None if it is removed."""
+        """The change that assigns the member's new value, or None if the member is removed."""
 
     def shown(self) -> Elements:
         change = self.change
@@ -96,7 +97,8 @@ class _Edit:
 
 
 class OpenValue(Members):
-    """Immutable, so that a savepoint only has to keep the previous one. Methods may raise `PagesMissing`."""
+    """A collection with buffered edits. It is immutable, so a savepoint only has to keep the previous object. Methods
+    may raise `PagesMissing`."""
 
     def __init__(self, base: _Base, kind: bytes, edits: dict[bytes, _Edit], growth: int, added_bytes: int) -> None:
         super().__init__()
@@ -108,7 +110,8 @@ class OpenValue(Members):
 
     @staticmethod
     def of(pages: PageSet, record: Record | None, kind: bytes, now_ms: int, ttl_ms: int) -> OpenValue | None:
-        """Open an absent key or a collection of this `kind`, or else return None. `ttl_ms` is the bucket's TTL."""
+        """Wrap `record` in an open value, if the key is absent or a simple collection of this `kind`. Otherwise return
+        None. `ttl_ms` is the bucket's TTL."""
         record = _NO_RECORD if record is None else record
         elements, heads, lifetime = record.elements, 0, _NO_LIFETIME
         if record.siblings and (len(record.siblings) > 1 or record.siblings[0].kind != TOMBSTONE):
@@ -128,13 +131,13 @@ class OpenValue(Members):
 
     @property
     def own_expiry_ms(self) -> int:
-        """As in `GetResult`."""
+        """The expiry that a client has set, in Unix milliseconds (0: never), or -1 if the bucket's TTL applies."""
         lifetime = self._base.lifetime
         return lifetime.expiry_ms if lifetime.own else -1
 
     def after(self, changes: tuple[Change, ...]) -> tuple[OpenValue, Outcomes] | None:
-        """Return the value after changes that pass `are_simple`, and their outcomes. None if they are for another type,
-        are too many, or come near a limit."""
+        """Apply `changes`, which must pass `are_simple`, and return the new value and their outcomes. Returns None if
+        they are for another type, are too many, or could exceed a size limit."""
         if not changes[0].name.startswith(self.kind) or len(self._edits) + len(changes) > _EDITS_MAX:
             return None
         after = OpenValue(self._base, self.kind, self._edits.copy(), self._growth, self._added_bytes)
@@ -149,7 +152,7 @@ class OpenValue(Members):
         return after if has_changed else self, tuple(outcomes)
 
     def _apply(self, change: Change, outcomes: list[Outcome]) -> bool:
-        """Add the outcome of a change. Returns False if it is no write."""
+        """Buffer one change, and append its outcome to `outcomes`. Returns False if nothing has to be written."""
         name, value, edit = change.name, change.value, self._edits.get(change.name)
         old = self._base.members.named(name) if edit is None else edit.shown()
         if change.action == REMOVE:
@@ -161,7 +164,7 @@ class OpenValue(Members):
         else:
             is_same = len(old) > 0 and value_of(old) == (score_in(value) if self.kind == SORTED_SET else value)
             outcomes.append(UNCHANGED if is_same else CHANGED if old else ADDED)
-            # As in Redis, adding a member again aborts no WATCH.
+            # As in Redis, adding an existing member again is not a write, so it does not abort a WATCH.
             if is_same and self.kind in (SET, SORTED_SET) and self._base.expiry_ms == self._base.lifetime.expiry_ms:
                 return False
             self._growth += 0 if old else 1
@@ -170,7 +173,8 @@ class OpenValue(Members):
         return True
 
     def record(self, actor: Actor, time: int, fanout: int) -> Record:
-        """The next version of the record, which must not be empty. Raises `CallerError`."""
+        """Build the next version of the record from the buffered edits. The collection must not be empty. Raises
+        `CallerError`."""
         base, clock = self._base, self._base.record.clock.copy()
         counter = clock[actor] = end_of_block(clock.get(actor, 0)) + 1
         lifetime = Expiry(base.lifetime.since or time, base.expiry_ms, base.lifetime.own)
@@ -197,7 +201,8 @@ class OpenValue(Members):
         return paged_if_large(base.pages, Record(clock, base.record.siblings, tuple(elements)), fanout, assigned)
 
     def _in_pages(self, after: layout.Named, fanout: int) -> Elements:
-        """The top of the changed tree, or all its elements if it has become small."""
+        """Apply the edits to the tree of pages. Returns the element that refers to the new tree, or all members'
+        elements if the collection has become small enough to store inline."""
         pages, before = self._base.pages, {name: edit.stored for name, edit in self._edits.items() if edit.stored}
         known = len(pages.made)
         top = layout.changed(pages, self._base.values[0], before, after, fanout)
@@ -252,7 +257,8 @@ class OpenValue(Members):
 
 
 def _lifetime_in(elements: Elements, heads: int) -> Expiry | None:
-    """The key's lifetime, if the first `heads` elements agree on it, and the record keeps nothing of an earlier one."""
+    """Return the key's creation time and expiry. Returns None if the first `heads` elements disagree about them, or if
+    the record still holds expired values."""
     first, last = elements[0].value, elements[heads - 1].value
     if type(first) is not Expiry or type(last) is not Expiry or elements[0].name != LATEST:
         return None
@@ -262,7 +268,7 @@ def _lifetime_in(elements: Elements, heads: int) -> Expiry | None:
 
 
 def _holds_only(elements: Elements, heads: int, kind: bytes, now_ms: int) -> bool:
-    """True if all elements after the `heads` are live members of this `kind`."""
+    """True if all elements after the first `heads` are live members of a collection of type `kind`."""
     if kind not in _KINDS or len(elements) == heads:
         return False
     if not (elements[heads].name.startswith(kind) and elements[-1].name.startswith(kind)):

@@ -1,9 +1,9 @@
 """Writes to a *paged* record, which keeps a large collection in a tree of pages (`values.pages.layout`).
 
-The code in `values.crdt` knows no pages, so it gets a *partial record*: the expiry, the counter resets
-(`values.crdt.sums`) other than `reset_trees`, and the elements that the write names. Two *stand-ins*, dummy elements
-with the oldest and the newest time, represent all others of a type. Whatever happens to the stand-ins is then done to
-those elements.
+The code in `values.crdt` cannot read pages, so it works on a *partial record*. That holds the expiry, the counter
+resets (`values.crdt.sums`) that are stored inline, and the elements that the write names. Two *stand-ins*, dummy
+elements with the oldest and the newest time, represent all other elements of a type. If the write removes a stand-in,
+the elements that it represents are removed too.
 """
 
 from __future__ import annotations
@@ -41,12 +41,13 @@ from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
-"""Bytes per element. Multiplied by the limit on unpaged elements, it gives the size above which a collection is
-paged."""
+"""The size of a small element, in bytes. A collection moves into pages when it is larger than the maximum number of
+inline elements times this size."""
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
-    """Return `record`, paged if it has grown large and `fanout` is not 0. `changes` are the write that produced it."""
+    """Move the collection in `record` into pages if it has grown large, unless `fanout` is 0. `changes` are the write
+    that produced the record."""
     if not fanout or len(record.elements) < 3 or is_paged(record):
         return record
     elements_max = fanout * fanout // 8  # 128 at the default fanout.
@@ -67,8 +68,8 @@ def _is_large(change: Change) -> bool:
 
 
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
-    """Raise `CallerError` if a page in `pages.made`, from index `known` on, is too large to send. It takes crafted
-    names."""
+    """Raise `CallerError` if a page in `pages.made`, from index `known` on, is too large to send. Only deliberately
+    crafted member names can cause that."""
     count = len(pages.made) - known
     for made in islice(reversed(pages.made.values()), count) if known else pages.made.values():
         if len(made.encoded) > PAGE_BYTES_MAX:
@@ -78,9 +79,10 @@ def refuse_oversized_pages(pages: PageSet, known: int) -> None:
 
 
 class PartialRecord:
-    """The partial record of a paged record, or of several copies of one key.
+    """A small excerpt of a paged record, with only the members that a write needs, and stand-ins for the rest.
 
-    Several copies share the first one's stand-ins, and also include the first elements in which they differ.
+    Given several replicas' copies of a key, it makes one excerpt of each. They all use the first copy's stand-ins, and
+    also include the first few members in which the copies differ.
     """
 
     def __init__(
@@ -107,7 +109,7 @@ class PartialRecord:
         self._stand_ins: dict[bytes, Elements] = {}
         self._is_plain = False
         self.records: list[Record] = []
-        """The partial record of each copy."""
+        """One partial record for each of the records passed to the constructor."""
         self.beside = (0, 0)
         """The number of members and of bytes that the first partial record leaves out."""
         self.size_bytes = -1
@@ -115,7 +117,7 @@ class PartialRecord:
         wanted = list(changes)
         top = self._elements[-1] if self._elements else None
         if top is not None and top.name == HASH and type(top.value) is Paged and top.value.order:
-            # The write drops the expired fields that it loads. It loads more than it can add, so that none pile up.
+            # A write drops the expired fields that it loads. Load more of them than it can add, so they cannot pile up.
             limit = EXPIRED_FIELDS_MAX if wanted and wanted[0].action == DROP_EXPIRED else 2 * len(wanted)
             wanted += [Change(REMOVE, name) for name in layout.expired_fields(pages, top.value, now_ms, limit)]
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
@@ -193,7 +195,8 @@ class PartialRecord:
         return names
 
     def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
-        """The members that the write must read to update the observed resets. Each may cost a page read."""
+        """Return the names of the members that the write must read to update their counter resets. Each may cost a page
+        read."""
         resets = [observed for record in records for observed in observed_resets_in(record.elements)]
         if resets and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
@@ -207,7 +210,7 @@ class PartialRecord:
         return {observed.name for observed in resets}
 
     def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
-        """Expired members older than `before`, so that a write can limit how many pile up during a network
+        """List expired members older than `before`. A write counts them to limit how many pile up during a network
         partition."""
         found: list[bytes] = []
         for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
@@ -233,7 +236,8 @@ class PartialRecord:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
-        """The stand-ins for the members of `top` outside `names`. Unless `exact`, just one, with the newest time."""
+        """Create the dummy elements that represent the members of the tree `top` that are not in `names`. With `exact`,
+        there is one for the oldest and one for the newest time. Otherwise there is only the newest."""
         paged, named = paged_in(top), self._named[top.name]
         if len(named) == paged.count:
             return ()
@@ -250,7 +254,7 @@ class PartialRecord:
         return tuple(elements)
 
     def whole(self, write: ElementWrite, built_on: Record) -> Record:
-        """Apply the result of `write` on the partial record `built_on` to the full one. Raises `PagesMissing`,
+        """Return the full record after `write`, which has run on the partial record `built_on`. Raises `PagesMissing`,
         `CallerError`."""
         pages, known = self._pages, len(self._pages.made)
         resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
@@ -304,8 +308,8 @@ class PartialRecord:
         return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
 
     def reset_trees_after(self, event: ElementEvent, built_on: Record) -> Elements:
-        """The record's `reset_trees` after `event`. Adds to `event`, so call it before `event.result`. Raises
-        `CallerError`."""
+        """Return the record's trees of counter resets (`reset_trees`) after `event`. This modifies `event`, so call it
+        before `event.result`. Raises `CallerError`."""
         if not event.merges:
             return ()
         event.new_resets += self._floor
@@ -345,7 +349,8 @@ class PartialRecord:
         return observed.reset and is_named and is_gone(observed, after)
 
     def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
-        """The filter for the elements that stay when a write drops expired ones (`values.expiry.key_epochs`)."""
+        """Return the filter that selects the surviving elements when a write drops expired ones
+        (`values.expiry.key_epochs`)."""
         found = key_epoch_of(built_on, self._now_ms)
         return Selection(found.since if found.lives else event.keeps_from, gap=event.gap)
 

@@ -48,7 +48,7 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
 
 
 def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
-    """The clock that covers the elements which a new put with this context removes."""
+    """Return the vector clock that decides which elements a put with this context removes: those that it covers."""
     if context is None:
         return record.clock
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
@@ -72,7 +72,7 @@ def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int 
 
 
 def unread_stand_ins(record: Record, since: int) -> list[Element]:
-    """One stand-in for each tree that has members older than the HLC time `since`."""
+    """Return one dummy element (*stand-in*) for each tree that has members older than the HLC time `since`."""
     tops = [(top, paged_in(top)) for top in trees_of(record)]
     return [
         Element(top.name + b"?", paged.writers[0][0], 1, paged.oldest) for top, paged in tops if paged.oldest < since
@@ -87,16 +87,16 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """The trees that must stay as a record of the removed counter shards (`reset_trees`), if `actor` removes all
-    members except those in `kept`."""
+    """Return the member trees to keep as *reset trees* (`reset_trees`), which record the removed counter shards, when
+    `actor` removes all members except those in `kept`."""
     held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
 def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """The reset trees (`reset_trees`) after a put has turned `record` into `partial_record`: the existing ones, and one
-    for each of `trees`. Raises `CallerError`."""
+    """Return the trees of counter resets (`reset_trees`) after a put has turned `record` into `partial_record`. These
+    are the existing reset trees, plus a new one for each of `trees`. Raises `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(partial_record).time)
@@ -107,7 +107,8 @@ def resets_after(record: Record, partial_record: Record, trees: list[Element], r
 def removed_sums(
     pages: PageSet, record: Record, replaced: VersionVector, actor: Actor, beside: list[Element]
 ) -> list[Element]:
-    """The counter shards whose totals `actor` must record when it removes them. Skips the trees in `beside`.
+    """Return the counter shards that a put by `actor` removes, and whose totals it must therefore record. Skips the
+    trees in `beside`.
 
     Raises `LongSelection`, `PagesMissing`, `CallerError`.
     """
@@ -125,8 +126,8 @@ def removed_sums(
 
 
 def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """Enough of the collection's elements for `values.crdt.sums.lacks_totals` to check whether `context` has the totals
-    of all counters that have grown since it was read. Raises `LongSelection`, `PagesMissing`."""
+    """Load just enough of the collection's elements for `values.crdt.sums.lacks_totals` to check whether `context` has
+    the totals of all counters that have grown since it was read. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
@@ -139,8 +140,8 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 def for_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """The members in the trees `kept` that a counter reset refers to. The resets are those in `more`, plus the record's
-    own if the put may drop some of them."""
+    """Load those members of the trees `kept` that a counter reset refers to. This considers the resets in `more`, and
+    also the record's own resets if the put may drop some of them."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
@@ -152,10 +153,10 @@ def for_resets(
 
 
 def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """Stand-ins for the members in `trees`: for each of their writers, one with the first dot that `seen` does not
-    cover.
+    """Create dummy elements (*stand-ins*) for the members in `trees`. Each writer of those members gets a stand-in with
+    its first dot that `seen` does not cover.
 
-    They keep the context that the put returns from covering members that its client has not seen.
+    Without them, the context that the put returns would cover members that its client has not seen.
     """
     elements = []
     for top in trees:
@@ -168,13 +169,14 @@ def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> 
 
 
 def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
-    """`record` with `members` in place of its trees. Of two elements with the same name and dot, the last stays."""
+    """Return `record` with `members` in place of its trees. If two have the same name and dot, the later one is
+    kept."""
     places = {place_of(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 
 
 def unread(record: Record, seen: VersionVector) -> Record:
-    """`record` with stand-ins for all its members, for a put that removes none of them. This reads no page."""
+    """Replace all members of `record` with dummy elements, for a put that removes no member. This reads no page."""
     return partial_record_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 

@@ -8,12 +8,12 @@ their shards to a reset tree of its own actor.
 Only merges read these trees: they apply them to shards that were incremented concurrently
 (`values.elements.shard_resets`). So in every record, all shards reflect all of its reset trees.
 
-A tree of checkpoints merges like any element, and the next one replaces it unless the key has expired. A tree of resets
-must outlive later puts. So a merge drops it only for a newer version of itself, or if it is no newer than the *floor*:
-the time of the newest tree that any write has dropped.
+A tree of checkpoints merges like any element, and the next such tree replaces it unless the key has expired. A tree of
+resets must outlive later puts. So a merge drops it only for a newer version of itself, or if it is no newer than the
+*floor*: the time of the newest tree that any write has dropped.
 
-Rejected: readers look up the resets (ranks and scores would need a pass over the collection); a merge adds them to the
-record (there can be any number); a reset in each member's row (DEL would rewrite every page).
+Rejected: having readers look up the resets (ranks and scores would need a scan of the collection); having a merge add
+them to the record (their number is unbounded); storing a reset in each member's row (DEL would rewrite every page).
 """
 
 from __future__ import annotations
@@ -49,9 +49,11 @@ from quorate.values.pages.long_edits import LongEdit
 from quorate.values.pages.page_set import PageSet
 
 MANY_TREES: Final = 64
-"""A key with this many trees stores further resets in its record, up to four times `inline_resets_max`."""
+"""Once a key has this many reset trees, it stores further resets in its record instead, up to four times
+`inline_resets_max`."""
 TREES_MAX: Final = 256
-"""A write that would keep more trees than this is refused. Merges and removals of single members may exceed it."""
+"""A write is refused if it would leave the key with more reset trees than this. Merges and removals of single members
+may exceed it."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
 """How long large reset trees are kept. Within this time, replicas have merged even very different copies."""
 _CATCH_UP_MS: Final = 600_000
@@ -128,7 +130,7 @@ def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
 
 
 def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
-    """The reset trees `held` plus the `new` ones. Raises `CallerError` for too many.
+    """Return the existing reset trees `held` together with the `new` ones. Raises `CallerError` if there are too many.
 
     A new tree replaces the checkpoint trees of its type that were written at or after the HLC time `since`.
     """
@@ -142,8 +144,8 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
 def with_removals(
     pages: PageSet, held: Elements, resets: list[ObservedReset], dot: Dot, time: int, fanout: int
 ) -> Elements:
-    """Return the reset trees `held`, with `resets` added to one that belongs to the actor of `dot`. All `resets` must
-    be of the same collection type."""
+    """Add `resets` to a reset tree that belongs to the actor of `dot`, and return the updated list `held`. All `resets`
+    must be of the same collection type."""
     kind = resets[0].name[:1]
     own = [
         element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
@@ -173,7 +175,7 @@ def with_removals(
 def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
     """Drop old reset trees. Returns the remaining ones, and a marker with the time of the newest one dropped, if any.
 
-    `in_touch_ms` is how long all replicas have been reachable. If it is None, one may be cut off, so nothing is
+    `in_touch_ms` is how long all replicas have been reachable. If it is None, a replica may be cut off, so nothing is
     dropped.
     """
     if in_touch_ms is None:
@@ -190,14 +192,14 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
-    # Encode that time (the floor) as a checkpoint that never takes effect, so that readers ignore it.
+    # Encode the newest dropped tree's time as a checkpoint that never takes effect, so that readers ignore it.
     return tuple([element for element in held if element.time > floor]), [
         ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
 
 
 def collected(elements: Elements, horizon_ms: int) -> Elements:
-    """`elements` without the unneeded reset trees from before `horizon_ms`. The same object if none is dropped.
+    """Drop the unneeded reset trees from before `horizon_ms`. Returns `elements` itself if none is dropped.
 
     Call this only if all replicas hold the same record: then none can still increment a shard that was reset.
     Checkpoint trees stay as long as their collection exists.
@@ -232,7 +234,8 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
 
 
 def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
-    """The `members` that the reset `trees` affect, with those resets applied. `known` is their record's clock."""
+    """Apply the reset `trees` to `members`, and return the affected members. `known` is the clock of the record that
+    the trees come from."""
     result: Named = {}
     for element in trees:
         tree, kind = _tree_in(element), _kind(element)
@@ -263,7 +266,8 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
 
 
 def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
-    """True if one of `elements` is a shard that began within `seen`, and has increments that `known` lacks."""
+    """True if `elements` include a counter shard that the clock `seen` saw begin, and that has since received
+    increments which the clock `known` does not cover."""
     for element in elements:
         if element.actor in seen and known.get(element.actor, 0) < element.counter:
             value = as_resettable(element.value)

@@ -1,6 +1,6 @@
 """Reads a sorted set by name and by score.
 
-A large set is stored in pages, in both orders (`values.pages`). Any other is sorted by score when it is read.
+A large set is stored in pages, in both orders (`values.pages`). A small one is sorted by score when it is read.
 """
 
 from __future__ import annotations

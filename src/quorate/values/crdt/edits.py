@@ -25,8 +25,8 @@ _BLOCK_BYTES: Final = 32
 _FORWARDS: Final = 1
 _BACKWARDS: Final = -1
 _SKIPS: Final = (0, 16, 64, 256, 1_024)
-"""How many bytes after a difference to cut each probe from the old record. A probe that also occurs in the new record
-shows where both agree again."""
+"""The distances after a difference at which probes are taken from the old record. A probe that also occurs in the new
+record shows where the two records agree again."""
 _WINDOW_BYTES: Final = 16 * 1_024
 """How far ahead in the new record to search for a probe."""
 

@@ -1,5 +1,5 @@
-"""Builds the record after an *event*: one write of a counter or collection, whose commands `values.crdt.writes`
-applies.
+"""Builds the new record after an *event*: one write to a counter or collection. `values.crdt.writes` applies the
+event's commands.
 
 An *epoch* is one life of the key, from creation to expiry. The values of expired epochs may stay in the record, because
 another node may have extended their TTL. A *boundary* is an element that separates two epochs
@@ -66,7 +66,8 @@ _time: Final = attrgetter("time")
 
 
 class ElementEvent:
-    """One write of elements on `record`. The caller changes the public attributes, and then calls `result`."""
+    """One write to the counter or collection in `record`. The caller changes the public attributes, and then calls
+    `result`."""
 
     def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
         self._record = record
@@ -98,7 +99,7 @@ class ElementEvent:
         self.reset_names: set[bytes] = set()
         """The names of the elements that the event has assigned or removed."""
         self.new_resets: list[ObservedReset] = []
-        """The observed resets that the event adds. Each says up to which increment it has removed a shard."""
+        """The counter resets that the event adds. Each records how much of one actor's increments was removed."""
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
@@ -113,7 +114,8 @@ class ElementEvent:
         self.keeps_from = 0
         """Set by `result`: expired values stay in the record if they were written at or after this HLC time."""
         self.gap = (0, 0)
-        """Set by `result`: the range of HLC times whose expired values were dropped despite `keeps_from`."""
+        """Set by `result`: expired values from this range of HLC times were dropped, although `keeps_from` would keep
+        them."""
         if not found.lives:
             self.begin_key_epoch()
 
@@ -236,8 +238,8 @@ class ElementEvent:
         return Record(clock, siblings, (*latest, *resets, *own_expiry) + values)  # noqa: RUF005
 
     def _continued_epoch(self, string: Sibling | None) -> Elements:
-        """After a read-and-reset has written `string`: an element that records when the counter's epoch began.
-        Otherwise empty.
+        """If a GETSET has replaced a counter with `string`, return an element that records when the counter's epoch
+        began. Otherwise return no elements.
 
         The element expires immediately instead of carrying the string's TTL. Under last-write-wins the string can lose,
         and its TTL must then stop applying.
@@ -256,9 +258,9 @@ class ElementEvent:
         return [one for one in strings if after_ms < one.expiry_ms <= self.now_ms]
 
     def _siblings_with(self, string: Sibling) -> list[Sibling]:
-        """The siblings after the event has written `string`, which replaces all others. If `string` is not `BLIND`
-        (after a patch, for example), `kept_expired` stays too: expired strings whose TTL another node may have
-        extended."""
+        """Return the siblings after the event has written `string`, which replaces all others. If `string` derives from
+        the old value, as after APPEND, the expired strings in `kept_expired` stay too, because another node may have
+        extended their TTL."""
         kept = self.kept if self.merges else NOTHING_KEPT
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_expiry else kept
         blind = bool(string.kind & BLIND)
@@ -278,8 +280,8 @@ class ElementEvent:
         return with_needed_retries(new, self.now_ms, self.rules)
 
     def _with_taken_names(self, siblings: list[Sibling]) -> list[Sibling]:
-        """`siblings`, with the put ids in `taken` added to their `ended` lists. A new tombstone carries the ids only if
-        no sibling holds a value, because the tombstone could win over that value."""
+        """Add the put ids in `taken` to the `ended` lists of `siblings`. If no sibling holds a value, a new tombstone
+        carries the ids instead. Beside a value, a tombstone would be unsafe because it could win over the value."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -295,7 +297,7 @@ class ElementEvent:
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
     def _oldest_kept_time(self) -> int:
-        """The HLC time of the oldest write whose expired values stay in the record."""
+        """Return the HLC time from which expired values stay in the record. Older ones are dropped."""
         found = self.found
         if self.cleared or not self.merges:
             return self.time
@@ -338,9 +340,9 @@ class ElementEvent:
         return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
 
     def _dropped_range(self) -> tuple[int, int]:
-        """The range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0). Epochs
-        before it stay, because an unreachable replica may extend their TTL. Those after it stay, because a reachable
-        one may."""
+        """Return the range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0).
+        Earlier epochs stay because an unreachable replica may extend their TTL, and later epochs because a reachable
+        replica may."""
         if not self._has_too_many_expired():
             return 0, 0
         end = self._last_old_boundary()
@@ -358,7 +360,7 @@ class ElementEvent:
             return kept
         is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
-            # Use the event's second counter, because its own `LATEST` element has the first.
+            # The event's own `LATEST` element already has the dot with `self.counter`, so use the next counter.
             kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
         return limit_boundaries(kept)
 
@@ -376,8 +378,8 @@ class ElementEvent:
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
-        """For each member that the event has assigned and that also exists in an expired epoch: a copy of its new
-        value, with the time of the expired one.
+        """Copy the new value of each assigned member that also exists in an expired epoch. The copy gets the expired
+        value's time, so it belongs to that epoch.
 
         Without the copy, the member would be missing if the current epoch is dropped (`_dropped_range`) while another
         node extends the expired epoch's TTL.
@@ -391,7 +393,7 @@ class ElementEvent:
         return tuple(copies)
 
     def _siblings(self, keeps_from: int) -> list[Sibling]:
-        """The strings and tombstones that stay, updated to the key's current TTL."""
+        """Return the strings and tombstones that survive this event, updated to the key's current TTL."""
         record, found = self._record, self.found
         if not record.siblings:
             return []
@@ -426,8 +428,8 @@ class ElementEvent:
         return string
 
     def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
-        """The elements that hold the key's own TTL (`EXPIRY`) in the new record. The one from the last expired epoch
-        stays, so that its TTL also applies to concurrent writes."""
+        """The elements that hold the key's own TTL (`EXPIRY`) in the new record. The last expired epoch keeps its
+        element, so that its TTL also applies to concurrent writes."""
         kept: list[Element] = []
         ended: Element | None = None
         if not self.cleared and has_names(self._record.elements):
@@ -450,7 +452,7 @@ class ElementEvent:
         return sorted(kept, key=place_of) if len(kept) > 1 else kept
 
     def _outlives_old_elements(self) -> bool:
-        """True if a string is still live after its elements in the old format have expired."""
+        """True if the record is in the old format, and its string is still live although its elements have expired."""
         return bool(self.found.siblings) and not self.found.elements and not has_key_epochs(self._record.elements)
 
     def _observed_resets(self, live: Elements, values: Elements) -> list[Element]:
@@ -483,7 +485,7 @@ def _since_of_strings(record: Record, found: KeyEpoch) -> int:
 
 
 def since_after_read_and_reset(record: Record, found: KeyEpoch, time: int) -> int:
-    """The HLC time at which the key's epoch starts, after a read-and-reset replaces `found` at the HLC `time`.
+    """Return the HLC time at which the key's epoch starts, after a GETSET at `time` replaces the counter `found`.
 
     If the counter has never had a TTL, a new epoch starts at `time`. Otherwise the old epoch continues, because a
     replica that missed the reset may keep counting until the old TTL expires. A new epoch would hide those increments
@@ -500,5 +502,5 @@ def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    # `kind // EXPIRY_CHANGED` counts TTL changes. Some new values start at 1, so only a higher count proves one.
+    # `kind // EXPIRY_CHANGED` counts TTL changes. Some new values start at 1, so only a higher count proves a change.
     return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)

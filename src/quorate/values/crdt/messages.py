@@ -49,7 +49,7 @@ class PartialWrite(PeerRequest, frozen=True, tag=53):
 
 
 class ReadAfterPuts(PeerRequest, frozen=True, tag=199):
-    """Reads a whole record, once the receiver has finished the puts of `key` that it is coordinating."""
+    """Asks for the whole record of `key`. The receiver first finishes any puts of that key that it is coordinating."""
 
     key: StorageKey
 

@@ -12,14 +12,14 @@ earlier. Other coordinators read first, and keep their replies.
 Special cases:
 - Another write may replace the first event, and reach a replica before it. The first event then counts as earlier, and
   keeps its reply. If that replica also held further writes, their order is unclear, so the outcome is unknown. A put's
-  second round can be such a write, so the coordinator waits for missed puts to end
+  second round can be such a write, so the coordinator waits until the puts that it missed have finished
   (`node.available.merging.open_puts`).
 - A write that has read first can still race with a put. It then counts as later, and is corrected in the same way.
 - A request that should have been refused, such as an increment of text, is already stored, and a read may have seen it.
   So its outcome is unknown, and it loses to the write that it missed. This is rare, because a coordinator reads first
   after any sign of a failure.
-- A missed put with a context may hide the collection behind a string without removing it. The request then stands, and
-  its reply comes from the hidden elements.
+- A missed put with a context may hide the collection behind a string without removing it. The request then remains
+  valid, and its reply comes from the hidden elements.
 - The first event may expire before the second, by a TTL that a missed write had removed. The outcome is then unknown,
   because applying the requests again could count them twice.
 """
@@ -72,7 +72,8 @@ def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool)
 
 
 def last_writer(record: Record | None, since: int) -> int:
-    """The member that last changed the elements of `record`, or 0 if none has after the HLC time `since`."""
+    """The number of the node that last changed the elements of `record`, or 0 if none has after the HLC time
+    `since`."""
     member = 0
     if record is not None and has_names(record.elements):
         for element in record.elements:
@@ -84,7 +85,7 @@ def last_writer(record: Record | None, since: int) -> int:
 
 
 def put_writers(record: Record, known: VersionVector) -> list[int]:
-    """The members that may have coordinated a put that `record` covers and the clock `known` does not.
+    """Return the nodes that may have coordinated a put which is in the history of `record`, but not in `known`.
 
     A put that has lost under last-write-wins leaves only an entry in the clock. So every actor whose counter has
     advanced counts, unless it has written elements.
@@ -112,8 +113,8 @@ def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite
     """Allow the writes `informed` and `second` to change a collection of type `kind` that a missed put has hidden
     behind a string.
 
-    This applies only to a put with a context. A put without one has removed the collection, except for concurrent
-    writes, which keep their replies.
+    This applies only if the put had a context. A put without a context removes the collection, so only concurrent
+    writes can remain, and their replies need no correction.
     """
     has_context = not any(one.kind & BLIND for one in informed.event.found.siblings[-1:])
     if has_context and informed.allow_hidden_type(kind):
@@ -221,8 +222,8 @@ class FirstEvent:
         return not 0 < expiry_ms <= second.event.now_ms and expiry_ms != key_epoch_of(self.sent, self.now_ms).expiry_ms
 
     def _without_event(self, record: Record) -> Record:
-        """`record` with the first event undone, in case the event had reached it by another route. The result is never
-        stored."""
+        """Undo the first event in another replica's `record`, if it had already arrived there by another route. The
+        result is never stored."""
         if not covers(record.clock, *self.dot):
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
@@ -257,7 +258,8 @@ class FirstEvent:
         return change.action == ADD
 
     def _later_events(self, change: Change, held: Sequence[Record]) -> list[Dot]:
-        """The events in `held` whose coordinators had already received the first event."""
+        """Return the dots of the writes in `held` that were made by nodes which had already received the first
+        event."""
         dots: list[Dot] = []
         for record in held:
             if not covers(record.clock, *self.dot):
@@ -286,9 +288,9 @@ class FirstEvent:
         """For each change, choose between its `first` outcome and the `informed` one, which accounts for missed writes.
 
         If two coordinators add the same member concurrently, each learns of the other's write, and both clients could
-        be told that it already existed. So `first` is kept if all missed writes came after this one. Timestamps decide
-        that order only for other regions (`rivals`): with clock skew, a write in this region can have a later timestamp
-        and yet have finished earlier.
+        be told that it already existed. So `first` is kept if all missed writes came after this write. Timestamps
+        decide that order only for other regions (`rivals`): with clock skew, a write in this region can have a later
+        timestamp and yet have finished earlier.
         """
         outcomes = list(informed)
         for place, change in enumerate(changes):

@@ -1,15 +1,16 @@
 """Decides which writes must reach real replicas of their key, not only fallbacks, and how many replicas.
 
 A write replaces only the versions on the nodes that store it. If only fallbacks store a new value, it later becomes a
-sibling of the old one and hides it. It keeps hiding it after it has expired (`Sibling.hides_older`).
-But a removal has nothing to hide the old value with, so it is refused without replicas, unless its context covers that
-value.
+sibling of the old value and hides that from readers, even after the new value has expired (`Sibling.hides_older`). But
+a removal leaves no value that could hide the old one. So it is refused if it reaches no replica, unless its context
+covers the old value.
 
 One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
-received count as concurrent. A replica without the key may have missed the value, so more are then needed (`overlap`).
+received count as concurrent. A replica without the key may have missed the value, so more replicas are then needed
+(`overlap`).
 
 A removal of members, or a collection's new TTL, needs no replica if the reachable nodes hold those members or the key
-(`is_targeted`). So a shopper can take an item out of the cart on the side that has put it in.
+(`is_targeted`). So during a partition, a shopper can remove an item from a cart on the same side where it was added.
 
 Rejected: deleting by timestamp when the replicas return, because a fast clock could then remove later writes.
 """

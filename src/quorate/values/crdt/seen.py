@@ -45,8 +45,8 @@ def includes(context: Context, string: Sibling) -> bool:
         return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
-        # The client read a counter's sum, not this put's id. Each put reserves a block of dots, so having seen any dot
-        # of its block counts as having read it.
+        # The client read a counter's sum, not this put's id. Each put reserves a block of dots, so a client that has
+        # seen any dot of the block has read the put.
         known = end_of_block(known)
     return known >= string.counter or string.operation in context.ended
 

@@ -1,4 +1,4 @@
-"""One actor's *sketch*: its own registers of a HyperLogLog in an always-writable bucket. An *event* is one write.
+"""A *sketch* is one actor's part of a HyperLogLog in an always-writable bucket. An *event* is one write.
 
 Items cannot be subtracted from a sketch. If an actor adds one while another node deletes the key, the whole sketch
 would survive. So a *reset*, such as that delete, records the time of the last addition that it saw
@@ -47,14 +47,14 @@ _NOT_EMPTY: Final = re.compile(rb"[^\0]")
 class Sketch(NamedTuple):
     registers: bytes
     run: int
-    """Identifies the sketch: the counter in the dot of the event that began it."""
+    """Identifies the sketch. It is the actor's vector-clock counter at the write that created the sketch."""
     lost_ms: int
     """The Unix time at which a replica became unreachable, if that is why this sketch began; else 0. It is only
     compared for equality, because clocks can step back."""
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
-    """If older sketches were merged into this one, the counter of the event that began the oldest; else 0."""
+    """If older sketches were merged into this one, the counter of the write that created the oldest of them; else 0."""
     thinned_bytes: int = 0
     """The size of the log when its superseded additions were last removed."""
     log: bytes = b""
@@ -64,7 +64,7 @@ class Sketch(NamedTuple):
         return b"".join([self.registers, head, self.log])
 
     def with_registers(self, registers: bytes, time: int) -> Sketch:
-        """This sketch after the event at the HLC `time` has added `registers`."""
+        """Return this sketch with `registers` added by a write at the HLC `time`."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
             places = [found.start() for found in _NOT_EMPTY.finditer(registers)]
@@ -99,8 +99,8 @@ class Sketch(NamedTuple):
         return self._replace(logged_after=logged_after, thinned_bytes=min(self.thinned_bytes, len(log)), log=log)
 
     def after_reset(self, time: int) -> Sketch:
-        """A sketch of only the additions after the HLC `time`. If the log does not reach back that far, the whole
-        sketch."""
+        """Rebuild the sketch from only the additions after the HLC `time`. If the log does not reach back that far,
+        return the whole sketch."""
         if time < self.logged_after:
             return self
         rest, registers = self.without_log_until(time), bytearray(REGISTERS)
@@ -115,7 +115,8 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Ru
     """Add the registers of `added` to `own`, its actor's current sketches. Returns the sketches to store, with the
     changed one last, or None if nothing has to be stored.
 
-    `raises` is True if the addition changes the key's merged HyperLogLog. If not, only a concurrent reset needs it.
+    `raises` is True if the addition changes the key's merged HyperLogLog. Otherwise the addition matters only if
+    another node resets the key concurrently.
     """
     kept_ms, lost_ms = rules.in_flight_max_ms, rules.known_until_ms
     registers, logged = added.value, list(filter(has_log, own))

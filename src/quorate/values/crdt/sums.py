@@ -1,17 +1,17 @@
 """Counter shards, and the observed resets that make each increment count once.
 
-Each actor adds its increments to its own element, a *counter shard*. The shard holds their total since the actor last
-saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the shards that it sees. But the actor may increment again
-before it receives the reset, and its new element then holds the whole total. So the reset stores an *observed reset*,
-which records how much of the shard it saw. Readers subtract the latest observed reset of each shard.
+Each actor adds its increments to its own element, a *counter shard*. The shard holds the total of those increments
+since the actor last saw a reset. A reset (SET, DEL, HSET, ZREM, ...) removes the shards that it sees. But the actor may
+increment again before it receives the reset, and its new element then holds the whole total. So the reset stores an
+*observed reset*, which records how much of the shard it saw. Readers subtract the latest observed reset of each shard.
 
 A *sketch*, one actor's part of a HyperLogLog, is a shard too. Its observed resets have no amount: readers use its *log*
 of recent additions instead (`values.crdt.sketches`).
 
 A command that sets a TTL stores *checkpoints*: observed resets that take effect when the increments they saw expire.
 
-Observed resets are elements, so they merge like all others. Their number is bounded:
-- An actor needs none for its own shards, so a key that is always written at one node has none.
+Observed resets are elements, so they merge like any other element. Their number is bounded:
+- An actor needs no observed resets for its own shards, so a key that is always written at one node has none.
 - Each shard has one reset and one checkpoint, and more only if they were written concurrently.
 - An actor removes the resets of its own shards that have ended.
 - Some actors never write again. So of the resets older than `RESETS_KEPT_MS`, a write keeps only the latest
@@ -22,9 +22,9 @@ Observed resets are elements, so they merge like all others. Their number is bou
 
 A large collection keeps most of its observed resets in trees instead (`values.collections.reset_trees`).
 
-A context carries the shards' totals that its reader saw. If they do not fit, it is flagged `PARTIAL`, and the
-coordinator takes them from its own record. It refuses the write if that record is older than the context, or a shard
-has grown since.
+A context carries the shards' totals that its reader saw. If the totals do not fit, the context is flagged `PARTIAL`,
+and the coordinator takes them from its own record. The coordinator refuses the write if that record is older than the
+context, or a shard has grown since.
 
 A *register* (a key of a `conflicts=none` bucket) stores plain sums, which count as shard 0, and no observed resets. If
 the bucket becomes always writable, nothing shows how much of such a sum an earlier reader saw. So the sum is never
@@ -120,7 +120,8 @@ def observed_resets_in(elements: Elements) -> list[ObservedReset]:
 
 
 def observed_resets_for(elements: Iterable[Element], reset: bool = True) -> list[ObservedReset]:
-    """The observed resets that a write stores for the shards among `elements`; checkpoints if `reset` is False."""
+    """Build an observed reset for each counter shard among `elements`. With `reset=False`, build checkpoints instead,
+    which take effect only when the key expires."""
     resets = []
     for element in elements:
         amount = _total_in(element)
@@ -154,7 +155,7 @@ def effective_resets(elements: Elements, since: int) -> dict[Shard, ObservedRese
 
 
 def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
-    """`elements`, with each shard reduced to the increments that its observed reset did not see."""
+    """Subtract `resets` from the counter shards in `elements`, leaving only the increments made after each reset."""
     if not resets:
         return elements
     names = {shard[0] for shard in resets} if len(resets) < len(elements) else {element.name for element in elements}
@@ -182,8 +183,9 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
 
 
 def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
-    """`elements` with `resets` subtracted, for a register, which stores no observed resets. Each reduced shard becomes
-    a plain number, so that a put with an older context cannot subtract the same increments again."""
+    """Subtract `resets` from `elements` permanently, because a `conflicts=none` key stores no observed resets. Each
+    reduced shard becomes a plain number, so that a put with an older context cannot subtract the same increments
+    again."""
     left = []
     for element in without_reset_increments(elements, resets):
         is_rest = isinstance(element.value, Sum) and shard_of(element) in resets
@@ -268,8 +270,8 @@ def with_observed_resets(
     standing = set(kept)
     removed = [element for element in before if element not in standing]
     new = [one for one in seen if one.reset] + observed_resets_for(removed)
-    # Store the context's resets anew under the put's dot, even if this node has them. Another replica may hold only an
-    # equal reset under a dot that the put removes, and would be left with none.
+    # Store the context's resets again under the put's dot, even if this node already has them. Another replica may hold
+    # the same reset under a dot that the put removes, and would otherwise lose it.
     carried = set(seen)
     older = tuple([element for element in reset_elements(before) if element.value not in carried])
     resets = resets_after(older, new, kept, dot, time, 0, None if PARTIAL in carried else 0)
@@ -357,8 +359,8 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     """True if the sketch `element` was written under `conflicts=none`, and may include a sketch that the client has
     read.
 
-    Such sketches are recognised by having no log. One from COPY has none either, but is excluded because it created the
-    key.
+    Such sketches are recognised by having no log. A sketch from COPY has no log either, but is told apart because its
+    write created the key.
     """
     if has_log(element):
         return False

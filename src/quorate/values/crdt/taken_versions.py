@@ -56,7 +56,7 @@ class TakeTracker:
     """Tracks what the requests of one event take from `record`. Create it before they are applied."""
 
     def __init__(self, event: ElementEvent, record: Record | None, precomputed: Sequence[VersionRange] | None) -> None:
-        """`precomputed` are the removed versions, if a long write has already found them
+        """`precomputed` lists the removed versions, if they were found in advance because the write is very large
         (`values.collections.long_writes`)."""
         self._event = event
         self._clock = {} if record is None else record.clock
@@ -68,8 +68,8 @@ class TakeTracker:
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
-        """Return what the next request takes, and True if it may take more than that. Call it in order, for each
-        request that was not refused."""
+        """Return the versions that the next request removes and hands out, and True if that list may be incomplete.
+        Call it in order, for each request that was not refused."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not hands_out(changes):
@@ -97,8 +97,8 @@ class TakeTracker:
         return (*map(_version_of_string, latest), *(() if is_text else self._shards))
 
     def _moved_string_versions(self, read: Context) -> tuple[Take, bool]:
-        """What a command such as RENAME takes from a string or counter, given the context that it has `read`. For a
-        counter, the context does not list all versions, so they come from the record."""
+        """Return the versions of a string or counter that a move such as RENAME removes, given the context it has
+        `read`. For a counter, the context does not list all versions, so they come from the record."""
         ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
         ranges += [_version_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
@@ -130,7 +130,8 @@ def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[V
 
 
 def _moved_member_versions(event: ElementEvent, name: bytes, read: Context) -> Iterator[VersionRange]:
-    """The versions of the member `name` that a move to another key takes: all it has `read`, even if gone by now."""
+    """Yield the versions of the member `name` that a move to another key takes. These are all versions that the move
+    has `read`, even those that have been removed since."""
     yield from _versions_of(
         event, [one for one in elements_of(event.found.elements, name) if covers(read.clock, *one.dot)]
     )

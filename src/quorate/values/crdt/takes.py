@@ -1,8 +1,8 @@
-"""Decides which client gets data that two commands have *taken*: removed from a key in order to return it.
+"""Decides which client gets data that two commands have both *taken*, that is, removed from a key to return it.
 
 A record does not show which write removed a value. So if a pop or GETDEL gets no answer, it is *in doubt*: the client's
 node, or *origin node*, cannot tell whether a later holder of the lease missed the removal, and returned the same data.
-*Completion records*, which list the versions that a command took, decide that:
+*Completion records*, which list the versions that a command took, settle the doubt:
 
 - After a lease that may have left a take in doubt, each command that takes or edits data stores a completion record on
   a majority of the replicas before it replies.
@@ -11,7 +11,7 @@ node, or *origin node*, cannot tell whether a later holder of the lease missed t
   ones, and then replies.
 
 No data is returned twice, because the later node has read the earlier one's record. No data is lost, because a node
-yields only to records, and the last node in doubt reads the final records of all others.
+gives up only data that another record lists, and the last node in doubt reads the final records of all others.
 
 Completion records inside the key's record would grow with the rate of pops. A reservation before the removal would
 double the cost of every pop, and block the data while its node is away.
@@ -104,8 +104,8 @@ def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) 
 def share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
-    """The outcomes and versions of `take` that none of `rivals` has returned. The outcomes are None if nothing is
-    left."""
+    """Return the outcomes and versions of `take` that no command in `rivals` has already returned to its client. The
+    outcomes are None if nothing is left."""
     own = _by_name([one for one in take.ranges if one.is_handed_out])
     theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
     left = {name: _subtract_ranges(ranges, theirs.get(name, [])) for name, ranges in own.items()}

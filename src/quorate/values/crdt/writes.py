@@ -239,7 +239,7 @@ class ElementWrite:
         return size
 
     def undo_event(self, name: bytes, dot: tuple[Actor, int]) -> None:
-        """Remove what the event `dot` wrote under `name`."""
+        """Remove the version of the element `name` that the write `dot` created."""
         self._written[name] = [element for element in self._versions_of(name) if element.dot != dot]
         self._visible_type = None
 
@@ -365,7 +365,7 @@ class ElementWrite:
 
     def _is_needless(self, change: Change, elements: list[Element]) -> bool:
         """True if a set or sorted set already has this member and score, and the TTL would stay. As in Redis, such a
-        change is no write, and so aborts no WATCH."""
+        change does not count as a write, so it does not abort a WATCH."""
         kind, is_same = change.name[:1], False
         if kind == read.SORTED_SET and change.action in (ASSIGN, ADD):
             is_same = read.score_in(change.value) == (0 if change.action == ADD else self._value(elements))
@@ -519,8 +519,8 @@ class ElementWrite:
         self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
-        """This actor's shard among `elements`, or None if it must begin a new one. It must if the shard was partly
-        reset, or dates from when the bucket had `conflicts=none`."""
+        """Return this actor's counter shard among `elements`, or None if the actor must begin a new shard. That is also
+        the case if its shard was partly reset, or dates from when the bucket had `conflicts=none`."""
         resets, merges = self.event.resets, self.event.merges
         for element in elements:
             value = element.value
@@ -537,7 +537,8 @@ class ElementWrite:
         return len(elements) == 1 and elements[0].dot == self.dot
 
     def _sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
-        """The number in a string or hash field after adding `amount`. Raises `CallerError` if it holds none."""
+        """Return the number in a string or hash field plus `amount`. Raises `CallerError` if the value is not a
+        number."""
         kind = name[:1]
         value: ElementValue
         if kind == read.COUNTER:
@@ -671,7 +672,8 @@ class ElementWrite:
             self.changed |= bool(puts) and event.names_taken()
 
     def _resets_of_grown_shards(self, name: bytes, elements: list[Element], context: Context) -> list[ObservedReset]:
-        """Observed resets for the shards among `elements` that have grown since `context` was read."""
+        """Build resets for the counter shards among `elements` that have grown since `context` was read. They remove
+        only the increments that were read."""
         shards = [shard_of(element) for element in elements if is_shard(element)]
         resets = []
         for observed in context.marks:

@@ -59,8 +59,9 @@ LOCK_TARGET: Final = 9
 RELEASE: Final = 10
 """Release the move lock whose token is `value`. The outcome is 1 if the lock was still held, else 0."""
 ADOPT: Final = 11
-"""Give the key a large collection that was already stored as a tree of pages (`values.pages.adoption`). `Change.name`
-is the collection's type, or empty if it has no members. This change follows a `CLEAR`, and only a TTL may follow it."""
+"""Set the key's value to a large collection that was already stored as a tree of pages (`values.pages.adoption`).
+`Change.name` is the collection's type, or empty if it has no members. This change must come after a `CLEAR`, and only a
+change of the TTL may follow it."""
 PATCH: Final = 12
 """Overwrite a part of the string with `value`, or append it (see `patch`). The outcome is the new length."""
 KEEP_EXPIRY: Final = 13
@@ -75,7 +76,7 @@ RESCORE: Final = 16
 ASSIGN_EXPIRING: Final = 17
 """Like `ASSIGN`, for a hash field with a TTL (`values.expiry.fields`). `value` begins with 8 bytes for the expiry."""
 DROP_EXPIRED: Final = 18
-"""Store a hash without its expired fields. The outcome is the number of dropped elements."""
+"""Remove the expired fields from a stored hash. The outcome is the number of dropped elements."""
 
 UNCHANGED: Final = 0
 CHANGED: Final = 1
@@ -183,13 +184,14 @@ def string_with_type(value: bytes, content_type: str) -> Change:
 
 
 def only_if_unchanged(name: bytes, read: VersionVector) -> Change:
-    """A first change that makes its request fail if the string or member `name` has changed or gone since a read.
-    `read` is the clock that the read returned."""
+    """Build a guard to put first in a request. It fails the request if the string or member `name` has changed or been
+    removed since a read. `read` is the clock that the read returned."""
     return Change(REMOVE, name, msgspec.msgpack.encode(Context(read)), IF_UNCHANGED)
 
 
 def only_if_continued(kind: bytes, time: int) -> Change:
-    """A change that makes a later part of an import fail if the collection created at the HLC `time` no longer exists.
+    """Build a guard for the later parts of a collection that is imported in several requests. It fails the request if
+    the collection created at the HLC `time` no longer exists.
 
     It writes nothing, but makes the request acquire the key's lease, and so wait for any running move.
     """
@@ -229,7 +231,7 @@ def is_long(changes: tuple[Change, ...]) -> bool:
 
 
 def long_write_ms(usual_ms: int, changes: int) -> int:
-    """The timeout of a write with this many changes, given that of an ordinary request."""
+    """Return the timeout for a write with this many `changes`. `usual_ms` is the timeout of an ordinary request."""
     return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_STEP_MAX else 0)
 
 

@@ -39,7 +39,7 @@ COUNTER: Final = b"c"
 """The name of the element that holds the increments of a string."""
 HASH: Final = b"h"
 HYPERLOGLOG: Final = b"l"
-"""The name of a HyperLogLog's element. Readers take each register's maximum over its versions
+"""The name of a HyperLogLog's element. For each register, readers take the maximum over the element's versions
 (`values.crdt.sketches`)."""
 LIST: Final = b"p"
 """The name prefix of list items, followed by their position. Lists exist only in `conflicts=none` buckets."""
@@ -149,7 +149,7 @@ def _after(kind: bytes) -> bytes:
 
 
 def value_of(elements: Sequence[Element]) -> ElementValue:
-    """The value that readers see in the versions of one element, of which there must be at least one.
+    """Combine the concurrent versions of one element into the value that readers see. `elements` must not be empty.
 
     It is a float for a sorted set's member, None for a set's member, and bytes otherwise.
     """

@@ -116,7 +116,7 @@ def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
 
 
 def before_each(elements: Sequence[Element | Sibling], clock: VersionVector) -> VersionVector:
-    """`clock`, lowered so that it covers none of the events that wrote `elements`."""
+    """Lower `clock` so that it covers none of the writes that created `elements`, and return the result."""
     lowered = dict(clock)
     for element in elements:
         before = end_of_block(element.counter) - BLOCK

@@ -5,7 +5,8 @@ A large collection stores its resets apart from its shards (`values.collections.
 reset and a concurrent increment, it copies the reset into the shard, so readers need only the shard. A *checkpoint* is
 a delayed reset: it removes the increments up to some point once they expire.
 
-A shard keeps its dot when it gains a reset. Resets are never removed, so two copies merge by taking those of both.
+A shard keeps its dot when it gains a reset. Resets are never removed, so a merge of two copies keeps the resets of
+both.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ def as_resettable(value: StoredValue) -> SumWithReset | None:
 
 
 def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Element:
-    """The shard `element`, marked as reset up to its older version `earlier`. If `reset` is False, it gets a checkpoint
-    instead. Unchanged if `earlier` belongs to another shard."""
+    """Mark the counter shard `element` as reset up to its older version `earlier`. If `reset` is False, add a
+    checkpoint instead. Returns `element` unchanged if `earlier` belongs to another shard."""
     now, then = as_resettable(element.value), as_resettable(earlier.value)
     if now is None or then is None or (element.actor, now.run) != (earlier.actor, then.run):
         return element

@@ -1,9 +1,11 @@
 """TTLs of single hash fields.
 
-A field's TTL is a second element of that name, an `Expiry`, written together with the value. So an assignment or a
-removal ends it, and an increment keeps it. Readers and writers skip expired fields, and the next write drops them.
+A field's TTL is stored as a second element with the field's name, written together with the value. So assigning or
+removing the field clears the TTL, and an increment keeps it. Readers and writers skip expired fields, and the next
+write drops them.
 
-A large hash lists these fields by expiry in its second tree. `Paged.order` is then that tree's root and a `SUMMARY`.
+A large hash has a second tree, which lists the fields with a TTL by expiry. `Paged.order` then holds that tree's root,
+followed by a `SUMMARY`.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ def expiry_of(versions: Elements) -> int:
     """The Unix time in milliseconds at which the field with these elements expires, or 0 for never."""
     if len(versions) < 2:
         return 0
-    # After a change of the bucket's kind, a later value can be concurrent with a TTL, which does not apply to it.
+    # After a change of `conflicts`, a TTL can be concurrent with a later value. It does not apply to that value.
     value = max(versions, key=_rank).value
     return value.expiry_ms if type(value) is Expiry else 0
 
@@ -44,7 +46,8 @@ def summary_of(paged: Paged) -> tuple[int, int, int]:
 
 
 def without_expired_fields(elements: Elements, now_ms: int) -> Elements:
-    """Drop the expired fields from these values of a record. A large hash is dropped once all its fields have expired.
+    """Drop the expired hash fields from a record's data `elements`. A large hash is dropped once all its fields have
+    expired.
 
     Returns `elements` itself if nothing is dropped.
     """
@@ -80,8 +83,8 @@ def assignments(elements: Elements) -> Iterator[Change]:
 
 
 def elements_after(change: Change, actor: int, counter: int, time: int) -> Elements:
-    """The elements that an assignment stores. A TTL takes the third dot of its write, because a counter shard may need
-    the second."""
+    """Return the elements that an assignment stores: the value, and its TTL if it has one. The TTL's dot uses
+    `counter + 2`, because a counter shard may need `counter + 1`."""
     name, value = change.name, change.value
     if change.action == ASSIGN:
         return (Element(name, actor, counter, time, value),)

@@ -37,8 +37,8 @@ class KeptExpiry(NamedTuple):
 
 
 def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
-    """The TTL that an edit of `record` inherits. It has an `origin` even if the key has expired, because another
-    replica may have extended that TTL."""
+    """The TTL that an edit of `record` inherits. The result has an `origin` even if the key has expired, because
+    another replica may have extended that TTL."""
     found = key_epoch_of(record, now_ms)
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.elements or found.expiry_ms):

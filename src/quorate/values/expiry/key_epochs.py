@@ -3,13 +3,13 @@
 A *key epoch* lasts from the write that creates a key until the key expires. A later write begins the next epoch. It
 leaves the old elements in the record, because the other side of a partition may have extended their TTL.
 
-The record holds *intervals*, each stating that the epoch that began at `since` ends at `expiry_ms`. There are three
-sources. Each string has its own expiry. Commands such as EXPIRE and PERSIST write the element `EXPIRY`. Every write
-sets the element `LATEST` to the expiry that it saw, or to the bucket's renewed TTL.
+The record holds *intervals*, each stating that the epoch that began at `since` ends at `expiry_ms`. Intervals come from
+three sources. Each string has its own expiry. Commands such as EXPIRE and PERSIST write the element `EXPIRY`. Every
+write sets the element `LATEST` to the expiry that it saw, or to the bucket's renewed TTL.
 
-Overlapping intervals belong to one epoch. It ends with the longest interval that a command has set, or else with the
-longest of all. But a concurrent string with a later expiry does not expire early. Intervals merge like all siblings and
-elements, so replicas agree.
+Overlapping intervals belong to one epoch. The epoch ends with the longest interval that a command has set or, if there
+is none, with the longest of all. But a concurrent string with a later expiry does not expire early. Intervals merge
+like all siblings and elements, so replicas agree.
 
 *Boundaries* separate a record's expired epochs, so that a later write can drop a whole epoch. They are `LATEST`
 elements with intervals of length zero.
@@ -155,7 +155,7 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
         while count < len(intervals) and (not expiry_ms or intervals[count].since < max(end, found.since + 1)):
             count += 1
             expiry_ms, own, end = _decide(intervals[:count])
-        # Only the last epoch can be live. If a later one has begun, its writer saw this one expire, whatever this
+        # Only the last epoch can be live. If a later epoch has begun, its writer saw this epoch expire, whatever this
         # node's clock shows.
         if not expiry_ms or (expiry_ms > now_ms and count == len(intervals)):
             found.expiry_ms, found.own = expiry_ms, own
@@ -173,7 +173,7 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
 
 
 def _only_deciding_interval(heads: Elements) -> Expiry | None:
-    """Fast path: return the deciding interval if there is only one, or only an `EXPIRY` and a `LATEST` of the same
+    """Fast path: return the key's expiry if `heads` is a single element, or just an `EXPIRY` and a `LATEST` of the same
     epoch. None means that the caller must compare all intervals."""
     last = heads[-1].value if heads else None
     if not isinstance(last, Expiry) or last.keeps_expired:

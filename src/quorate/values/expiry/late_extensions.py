@@ -23,10 +23,10 @@ from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, elements_of_t
 from quorate.values.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
 
 BOUNDARIES_MAX: Final = 16
-"""The most boundaries between recent key epochs. They are spread evenly over the time for which an extension can be in
-flight (`Rules.in_flight_max_ms`)."""
+"""The most markers that a record keeps between its recent expired epochs. They are spread evenly over the time for
+which an extension can be in flight (`Rules.in_flight_max_ms`)."""
 ALL_BOUNDARIES_MAX: Final = 64
-"""The most boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
+"""The most epoch boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
 _SKEW_MS: Final = 500
 """The allowance for clock skew: a value dated up to this long after a loss of contact may have been written before
@@ -86,12 +86,12 @@ def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[S
 
 
 def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
-    """Return those of `strings` that fit beside a new value of `new_bytes`. Raises `CallerError` if too many must
-    stay.
+    """Choose which of `strings` to keep beside a new value of `new_bytes`, dropping expired ones if room is short.
+    Raises `CallerError` if those that must be kept do not fit.
     """
     expired = [one for one in strings if _has_expired(one, now_ms)]
     # Start dropping expired strings at half the limit. The other half is a reserve for a coordinator that has just
-    # restarted, and may drop none yet.
+    # restarted, and is not yet allowed to drop any.
     if _share_of_room(expired, new_bytes) <= 0.5:
         return strings
     awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
@@ -114,8 +114,8 @@ def require_room_for_elements(expired: Elements) -> None:
 
 
 def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
-    """The first range between `boundaries` (HLC times) whose writes no unreachable replica can have received, and which
-    can therefore be dropped. (0, 0) if there is none."""
+    """Find the first range between `boundaries` (HLC times) that can be dropped, because no unreachable replica can
+    have received its writes. Returns (0, 0) if there is none."""
     gap, periods = (0, 0), _periods(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):

@@ -11,8 +11,8 @@ from quorate.values.elements.elements import COUNTER, EXPIRY, elements_of
 
 
 def shared_expiry(elements: Elements) -> tuple[int, bool]:
-    """The expiry of old-form `elements`, and whether a command set it. In `EXPIRY`, a negative number is the
-    bucket's."""
+    """Return the expiry of `elements` in the old format, and whether a command set it. A negative number in `EXPIRY` is
+    an expiry that comes from the bucket's TTL."""
     numbers = [element.value for element in elements_of(elements, EXPIRY) if isinstance(element.value, int)]
     own = [number for number in numbers if number >= 0]
     if own:
@@ -23,7 +23,8 @@ def shared_expiry(elements: Elements) -> tuple[int, bool]:
 def counts_on_permanent_string(siblings: list[Sibling], elements: Elements) -> bool:
     """True if the elements are increments of a string that never expires.
 
-    The second release gave such increments the bucket's TTL. They must not expire, or the number would fall back.
+    The second release gave such increments the bucket's TTL. They must not expire, or the counter would revert to the
+    string's value.
     """
     if not siblings or siblings[-1].expiry_ms:
         return False

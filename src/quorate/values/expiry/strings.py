@@ -37,7 +37,8 @@ def resolve_expiry(request: PutRequest, bucket_ttl_ms: int, now_ms: int) -> tupl
 
 
 def change_expiry(record: Record, expiry_ms: int, now_ms: int, bucket_has_ttl: bool) -> Record:
-    """`record` with its live values set to expire at `expiry_ms` (0: never). The same object if none changes."""
+    """Set the live values of `record` to expire at `expiry_ms` (0: never). Returns `record` itself if nothing
+    changes."""
     siblings = [
         with_own_expiry(sibling, expiry_ms, now_ms)
         if is_live(sibling, now_ms) and (expiry_ms or bucket_has_ttl or not _is_permanent(sibling))

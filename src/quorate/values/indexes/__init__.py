@@ -1,1 +1,1 @@
-"""What an index declares (`declarations`), and the terms under which it lists a value (`terms`)."""
+"""Secondary indexes: their definitions (`declarations`), and the sort keys that they derive from values (`terms`)."""

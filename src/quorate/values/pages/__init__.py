@@ -1,5 +1,5 @@
 """The trees of immutable pages that store large collections. Read `tree` first, then `layout`.
 
-A record holds only the roots, so the cost of a write follows the change and not the size of the collection. Equal
+A record holds only the roots, so the cost of a write depends on the size of the change, not of the collection. Equal
 collections have equal trees, so replicas still compare records by digest. `replica.pages` stores the pages.
 """

@@ -24,7 +24,7 @@ class IncrementalWrite:
         self.event = event
         self._linear = linear
         self.minted: Actor = 0
-        """The actor, if one was created for this write; otherwise 0. The write uses it instead of creating another."""
+        """The new vector-clock actor that was created during the precomputation, or 0. The final write reuses it."""
         self.outcomes: list[Outcome] | CallerError | None = None
         """The outcome of each change. None if the steps have not finished, or the write cannot be divided."""
         self.result: Record | None = None

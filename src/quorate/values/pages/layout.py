@@ -65,8 +65,8 @@ def is_paged(record: Record | None) -> bool:
 
 
 def are_paged(elements: Elements) -> bool:
-    """True if `elements` refer to trees. Checking one is enough: a record has either all its collections in pages, or
-    none."""
+    """True if `elements` refer to trees. Checking one element is enough: a record has either all its collections in
+    pages, or none."""
     for element in reversed(elements):
         name = element.name
         if name[:1] not in _NEVER_PAGED and name != EXPIRY:
@@ -92,7 +92,7 @@ def roots_of(elements: Elements) -> list[bytes]:
 
 
 def may_be_paged(body: bytes) -> bool:
-    """A quick test of an encoded record: true if it is paged, and rarely otherwise."""
+    """Quickly test whether an encoded record may be paged. There are rare false positives, but no false negatives."""
     return _IN_PAGED_RECORDS in body
 
 
@@ -177,8 +177,8 @@ def elements_since(pages: PageSet, top: Element, time: int = 0) -> Elements:
 
 
 def changed(pages: PageSet, top: Element | None, before: Named, after: Named, fanout: int) -> Element | None:
-    """Replace the elements `before` with `after` in the tree of `top`. Returns the new top, or None if the tree is
-    empty.
+    """Replace the elements `before` with `after` in the tree that `top` refers to. Returns the element that refers to
+    the new tree, or None if the tree is empty.
 
     All elements must be of one type. `fanout` applies only if `top` is None.
     """
@@ -241,12 +241,14 @@ def with_order(top: Element, order: bytes) -> Element:
 
 
 def built(pages: PageSet, elements: Elements, fanout: int) -> Element | None:
-    """Build a tree of `elements`, which are all of one type. Returns its top, or None if there are no elements."""
+    """Build a tree of `elements`, which are all of one type. Returns the element that refers to the tree, or None if
+    there are no elements."""
     return changed(pages, None, {}, by_name(elements), fanout)
 
 
 def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, dict[bytes, Element]]:
-    """Return the elements that are never paged, and the top of a tree for each other type, building it if needed."""
+    """Split `elements` into those that always stay in the record, and one tree of pages for each collection type. Trees
+    are built if the elements are not paged yet."""
     kinds = groupby([element for element in elements if can_be_paged(element.name)], lambda element: element.name[:1])
     if are_paged(elements):
         trees = {kind: next(group) for kind, group in kinds}
@@ -271,13 +273,13 @@ def unpaged(pages: PageSet, record: Record) -> Record:
 
 
 def order_key(score: float, member: bytes = b"") -> bytes:
-    """The key of a row in the tree by score. Its bytes sort like (score, member)."""
+    """Encode the key of a row in a sorted set's score tree. Its bytes sort like (score, member)."""
     bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
     return _BITS.pack(bits ^ _ALL_BITS if bits & _SIGN else bits | _SIGN) + member
 
 
 def entry_in(row: Row) -> tuple[float, bytes]:
-    """The score and the member in a row of the tree by score."""
+    """Decode the score and the member from a row of a sorted set's score tree."""
     bits = _BITS.unpack_from(row[0])[0]
     score = _SCORE.unpack(_BITS.pack(bits ^ _SIGN if bits & _SIGN else bits ^ _ALL_BITS))[0]
     return -0.0 if row[1] else score, row[0][SCORE_BYTES:]

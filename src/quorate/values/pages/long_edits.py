@@ -35,7 +35,7 @@ def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[E
 
 
 class LongEdit:
-    """One edit in progress. Every method may raise `PagesMissing`.
+    """An edit of a large collection's tree that runs in several steps. Every method may raise `PagesMissing`.
 
     A sorted set has two trees: one ordered by name, and one by score. Changes arrive in name order, so those for the
     score tree are collected and sorted first. Each of its pages is then rewritten about once.

@@ -63,7 +63,7 @@ def ids_in(entry: bytes) -> list[bytes]:
 
 
 def pages_in(entry: bytes, find: Find) -> dict[bytes, bytes]:
-    """Build the pages of one entry, as far as `find` has their bases. Returns them by id."""
+    """Build the pages of one log entry, and return them by id. Skips those whose base page `find` does not have."""
     log, ids = PageLog(), ids_in(entry)
     log.add(0, entry, ids)
     return {page: encoded for page in ids if (encoded := log.built(page, find))}

@@ -22,7 +22,7 @@ Row = tuple[bytes, bytes, int, int, int]
 fields are that child's last key, its number of leaf rows, and their range of HLC times."""
 Rows = list[Row]
 Edit = tuple[int, int, bytes]
-"""Replaces the bytes from a start to an end offset in an encoded page."""
+"""An edit of an encoded page: (start offset, end offset, the bytes that replace that range)."""
 Selected = tuple[Element, Element | None]
 """A collection's tree and a filtered copy of it (None if empty). Each is given as the element that points to its
 root."""
@@ -39,7 +39,7 @@ _EDITS_MAX: Final = 8
 """The most edits in the patch of one page."""
 _NO_EDITS: Final[list[Edit]] = []
 _NEAR_ROWS: Final = 4
-"""A row this close to an end of its page is located by encoding the rows in between."""
+"""The byte offset of a row this close to either end of its page is found by encoding the rows in between."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
@@ -64,7 +64,8 @@ class Made:
         self.rows = rows
         self.encoded = encoded
         self.children: list[bytes] | None = None
-        """The ids of the children that are new too. None if any child may be new."""
+        """The ids of the child pages that are also new. None if that is unknown, so that all children must be
+        checked."""
         self.base = b""
         """The id of the stored page that `edits` turn into this one, or b"" if there is none."""
         self.edits = _NO_EDITS
@@ -100,7 +101,7 @@ def children_in(encoded: bytes) -> list[bytes]:
 def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> list[Edit] | None:
     """The edits that apply `splices` to an encoded page, which then has `count` rows. None if a row cannot be located.
 
-    Encoding all rows again would take several times as long, because they are scattered in memory.
+    Patching is used because encoding all rows again would take several times as long, as they are scattered in memory.
     """
     edits: list[Edit] = []
     head_end = 2 + len(_array_header(len(rows)))
@@ -127,7 +128,7 @@ def _encoded_rows(rows: Rows) -> bytes:
 
 
 def _only_place(encoded: bytes, part: bytes) -> int:
-    """The offset of `part`, or -1 unless it occurs exactly once. A key or a value may look like a row."""
+    """Return the offset of `part` if it occurs exactly once, else -1. It can occur twice if data looks like a row."""
     at = encoded.rfind(part)  # On rows that resemble each other, `rfind` is several times faster than `find`.
     return -1 if at < 0 or encoded.rfind(part, 0, at + len(part) - 1) >= 0 else at
 
@@ -190,7 +191,7 @@ class PageSet:
         self.shown: list[bytes] = []
         """Roots that were returned to a reader. Their pages must be stored even if a later write has replaced them."""
         self.roots: list[bytes] = []
-        """The roots of the stored trees that a reader began with."""
+        """The root pages of the stored trees that this operation reads. Using one calls `on_read`."""
         self.fetched: dict[bytes, Rows] = {}
         self.fetched_bytes = 0
         self.misses = 0
@@ -204,10 +205,12 @@ class PageSet:
         self.selections: Selections | None = None
         """Filtered trees (`selections`) prepared for this operation. None if it must compute them inline."""
         self.is_cold: Callable[[bytes], bool] | None = None
-        """If set, a page that must come from a slow disk counts as missing, until it is in `warmed`."""
+        """If set, returns True for a page that must be read from a slow disk. Such a page counts as missing until it is
+        in `warmed`."""
         self.warmed: set[bytes] | None = None
         self.upcoming: dict[bytes, list[bytes]] | None = None
-        """If set, work in steps announces here which keys its next step will use in each tree, by root."""
+        """If set, a multi-step operation lists here the keys that its next step will use, by the root of their tree, so
+        that their pages can be prefetched."""
 
     def find(self, page: bytes) -> Rows | None:
         made = self.made.get(page)
@@ -244,7 +247,8 @@ class PageSet:
         return page
 
     def make_changed(self, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> bytes:
-        """Make the page `after`, into which the sorted `splices` turn the `rows` of `page`. Returns its id."""
+        """Create a changed copy of `page`, and return its id. The sorted `splices` turn its `rows` into the rows
+        `after`."""
         level, earlier = LEAF - page[0], self.made.get(page)
         before = self._cached(page) if earlier is None else earlier.encoded
         edits = None if before is None or len(splices) >= _EDITS_MAX else _edits_of(before, rows, splices, len(after))
@@ -283,7 +287,8 @@ class PageSet:
 
 
 def page_key(key: bytes, page: bytes = b"") -> bytes:
-    """The engine's key for a page of `key`, or without `page` the prefix of all. It sorts after all partitions."""
+    """Return the engine key of one page of the collection `key` or, without `page`, the prefix of all its pages. These
+    keys sort after the records of all partitions."""
     return PAGES + len(key).to_bytes(2, "big") + key + page
 
 

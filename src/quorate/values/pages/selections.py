@@ -31,15 +31,15 @@ BEING_SELECTED: Final = Code.PREPARING.value
 
 
 class Selection(NamedTuple):
-    """Which elements to select. By default, those with since ≤ HLC time < before."""
+    """A filter on a collection's elements. By default, it selects those with since ≤ HLC time < before."""
 
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
     """If set, select the members with a counter shard of any actor but this one. The result has no index by score."""
     seen: tuple[Dot, ...] | None = None
-    """A version vector. If set, select the elements that it does not cover, or with `sums_beside`, the shards that it
-    covers."""
+    """A version vector. If set, select the elements that it does not cover. If `sums_beside` is set too, select instead
+    the counter shards that it does cover."""
     grown: bool = False
     """If true, select only counter shards that may have been incremented both before and after `seen`."""
     gap: tuple[int, int] = (0, 0)
@@ -79,7 +79,8 @@ class Selection(NamedTuple):
 
 
 class LongSelection(PagesMissing):
-    """An operation needs a selection that takes many steps. It can be repeated once that is in `selections`."""
+    """Raised if an operation needs a filtered tree that takes many steps to build. The operation can be repeated once
+    that tree is in `PageSet.selections`."""
 
     def __init__(self, pages: PageSet, top: Element, selection: Selection) -> None:
         super().__init__(pages, ())
@@ -165,7 +166,7 @@ def selecting(
 def _next_rows(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, after: bytes
 ) -> list[tuple[bytes, Row | None, Row | None]]:
-    """The next step's names above `after`, each with its row in `source` and in `top`."""
+    """Return the next batch of member names after `after`, each with its row in the tree `source` and in `top`."""
     paged = paged_in(top)
     if source is None:
         leaves = islice(tree.leaves(pages, paged.root, after, selection.may_be_below), paged.fanout)

@@ -23,7 +23,8 @@ EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
 """Large rows end a leaf sooner, so that it rarely exceeds this size. It is part of the stored format."""
 _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
-"""A parent repeats the keys of its children, so it has few with longer keys. The 8 bytes are for a score."""
+"""A parent page repeats its children's keys, so it gets fewer children if the keys are longer than this. The extra 8
+bytes allow for a score in the key."""
 _FEW_EDITS: Final = 128
 """With at most this many edits, `_edited_page` is tried first."""
 _oldest: Final = itemgetter(3)
@@ -247,7 +248,7 @@ def _edited_page(
     pages: PageSet, above: Row, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
 ) -> Rows | None:
     """The fast path: apply the edits of the sorted `keys` below the row `above`, and return the rows that replace it.
-    None if pages must be joined. For the root, `above` has only an id, and so has its successor if there is just one.
+    Returns None if pages must be joined. For the root, `above` holds only a page id, and so does a result of one row.
     """
     page = above[1]
     rows, level = pages.get(page), LEAF - page[0]
@@ -266,7 +267,7 @@ def _edited_page(
     last = splices[-1]
     if last.end == len(rows):
         is_ended = ends_page(level, after[-1], fanout)
-        if not (is_ended or is_last):  # The last page of a level needs no row that ends it.
+        if not (is_ended or is_last):  # Only the last page of a level may end at any row.
             return None
         if last.new:
             ends -= is_ended
@@ -317,7 +318,8 @@ def _add_splice(splices: list[Splice], begin: int, end: int, new: Rows) -> None:
 
 
 def _row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> Row:
-    """The parent's row for `page`, which `splices` have made of `rows`. Unlike `row_of`, it rarely scans all rows."""
+    """Compute the parent's row for `page`, the result of applying `splices` to `rows`. Unlike `row_of`, it rarely scans
+    all rows."""
     _, _, count, oldest, newest = before
     loses_oldest = loses_newest = False
     staying = len(rows)

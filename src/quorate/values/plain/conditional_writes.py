@@ -8,7 +8,7 @@ has not seen:
 2. The coordinator then reads all usable replicas, not only a majority.
 3. The write gets the time of step 1.
 
-Whatever the wall clocks show, a replica has coordinated a SET either before step 2, or with a later time.
+So whatever the wall clocks show, a SET either is seen by the read in step 2, or gets a later time.
 
 Backdating the write by a fixed amount would not work. A replica with a slow clock would still lose its SET, and the
 write would lose to a delete that another region acknowledged before.

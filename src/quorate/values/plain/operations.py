@@ -55,6 +55,5 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
 
 
 def stands_alone(done: Sibling, record: Record) -> bool:
-    """True if the sibling `done` is the record's only current one, so that a retry of its put has nothing more to
-    replace."""
+    """True if `done` is the record's only current sibling, so that a retry of its put has nothing more to replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

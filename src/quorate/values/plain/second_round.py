@@ -1,29 +1,31 @@
 """Decides when a put needs a *second round*: another write, which replaces values that its coordinator had missed.
 
-A put without a context, and every put under last-write-wins, must replace all acknowledged values. With W + W > N, one
-of the W nodes that acknowledge the put holds each of them. That node stores the put, and replies `Conflict` with the
-versions that remain beside it, or have won over it by a later timestamp. Before it answers the client, the coordinator
-then sends one of these (`node.available.plain.replacing`):
+A put without a context, and every put under last-write-wins, must replace all acknowledged values. With W + W > N, each
+such value is on at least one of the W nodes that acknowledge the put. That node stores the put, and replies `Conflict`
+with the versions that remain beside it, or have won over it by a later timestamp. Before it answers the client, the
+coordinator then sends one of these (`node.available.plain.replacing`):
 
 - *The same write with a larger clock*, if it is later than all that was reported.
 - *A new write* with a later time and the put's next counter (`version_vectors.BLOCK`), because the first may have lost
-  by timestamp and count as overwritten. The same applies if it must *end* more operations, that is, hide their other
-  attempts (`values.versions.attempts`).
+  by timestamp and count as overwritten. The same applies if the put must *end* more operations, that is, hide their
+  other attempts (`values.versions.attempts`).
 - *Only the larger clock*, if a later write has replaced the put since. If that write is earlier than the reported
   values, or the put has merely lost by timestamp, the put is written again.
-- *Nothing*, if a write has ended another attempt at the put, or a node held it beside collection elements that may be
-  newer. Its outcome is then unknown, as it is if the second round fails.
+- *Nothing*, if a write has ended another attempt at the put, or a node held the put beside collection elements that may
+  be newer. The put's outcome is then unknown, as it is if the second round fails.
 
 A new write keeps the put's id (`name_of_put`). Commands that read or remove a value end that id, so they hide the new
 write in whatever order the two arrive. A second round never rewrites another put, which may be replaced elsewhere.
 
-A write is only ever replaced by a later one, so two puts cannot remove each other. One second round is enough: what W
-nodes did not hold in the first was not acknowledged when the put began, and is concurrent with it. For the same reason,
-a `Conflict` after the client's answer is ignored. Fallbacks answer for all their hints of the key.
+A write is only ever replaced by a later one, so two puts cannot remove each other. One second round is enough: a value
+that none of the W nodes held in the first round was not acknowledged when the put began, and is concurrent with it. For
+the same reason, a `Conflict` after the client's answer is ignored. A fallback checks all its hints of the key for
+conflicts.
 
-A replica may get the put from others first, and then hold elements beside it. It leaves them out of its reply only if
-the coordinator knew all that the replica knew before (`replica.arrivals`). A write of elements that has not read
-first gets a `Conflict` too, with the replica's former record (`node.available.merging.operation`).
+A replica may receive the put indirectly first, and then store new elements beside it. It leaves those elements out of
+its reply only if the coordinator had seen everything that the replica held before the put (`replica.arrivals`). A write
+of elements that has not read first gets a `Conflict` too, with the replica's former record
+(`node.available.merging.operation`).
 
 Rejected: reading before each put without a context, which costs a round trip and still races. Conflicts are rare.
 """

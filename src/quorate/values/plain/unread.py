@@ -73,8 +73,8 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
 
 
 def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
-    """Return `seen` with only as many `unread` values as fit in the record beside a new value of `new_bytes`. Raises
-    `CallerError` if those that must be kept do not fit."""
+    """Shorten the list `seen.unread` to the expired values that fit in the record beside a new value of `new_bytes`.
+    Raises `CallerError` if those that must be kept do not fit."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
@@ -127,7 +127,7 @@ def _begins_from(element: Element, since: int) -> bool:
 def with_unread(
     new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
 ) -> Record:
-    """The put's record `new`, plus the expired values that stay: `strings`, and elements of `old` before `since`."""
+    """Add to the put's record `new` the expired values to keep: `strings`, and the elements of `old` before `since`."""
     expired = [element for element in value_elements(old.elements) if element.time < since]
     standing = set(new.elements)
     elements: Elements = tuple(

@@ -9,7 +9,8 @@ completion records below the floor, and refuses those numbers from then on. So i
 needs no clock. The idea comes from RIFL (Lee et al., SOSP 2015). A list of the last N replies would not do: a busy key
 overruns any N before the sender gives up on a silent proposer.
 
-A refused repeat leaves a completion record without a reply, which stops an earlier attempt that is still in flight.
+If a repeated write is refused, it leaves a completion record without a reply, which stops an earlier attempt that is
+still in flight.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True)
     ring_version: Count = 0
     round: Count = 0
     proposer: Hash = 0
-    """The leader's member number. Release 0.10 has an actor here (`dynamo.versions.actor`)."""
+    """The leader's member number. Release 0.10 stores an actor id here (`dynamo.versions.actor`)."""
     step: Count = 0
 
 

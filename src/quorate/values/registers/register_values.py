@@ -123,7 +123,8 @@ class RegisterValue:
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
         self._checked: Record | None = None
         self._checked_ms = 0
-        """The value and time of the last check for expiry, which is slow for collections."""
+        """The record and the time of the last check for expiry. They let a repeated check be skipped, since it is slow
+        for collections."""
         self.dot: Dot | None = None
         """The dot of the latest write; None if no request has changed the value."""
 
@@ -154,7 +155,8 @@ class RegisterValue:
             self._write(b"", "", TOMBSTONE, 0)
 
     def advance_unless_changed(self, before: Record | None) -> None:
-        """Call this after a transaction's write. WATCH must notice it, even if its commands have undone each other."""
+        """Give a collection a new version if a transaction's write has left it unchanged. WATCH must notice the write,
+        even if its commands have undone each other."""
         if before is not None and self.record is before and has_names(before.elements):
             self.advance()
 
@@ -286,11 +288,12 @@ class RegisterValue:
         return self._done(outcomes)
 
     def opened(self, kind: bytes) -> OpenValue | None:
-        """Open the value as a collection of this type. None if it is of another type, or needs the general code."""
+        """Wrap the collection in an `OpenValue`, which buffers simple changes. Returns None if the key holds another
+        type than `kind`, or does not qualify for that fast path."""
         return OpenValue.of(self.pages, self.record, kind, self._clock.wall_ms(), self._rules.ttl_ms)
 
     def write_open(self, opened: OpenValue) -> None:
-        """Make the changes of `opened` the next version. Raises `PagesMissing`, `CallerError`."""
+        """Write the changes buffered in `opened` as the key's next version. Raises `PagesMissing`, `CallerError`."""
         if not opened.is_changed:
             return
         if not opened:
@@ -342,9 +345,9 @@ class RegisterValue:
 
 
 def _is_client_request(request: Request) -> bool:
-    """False for the no-op write that clears a stale Paxos promise (`settling`); True for all other requests.
+    """False for an internal no-op write, which is flagged as a retry but has no operation id. Otherwise True.
 
-    Any replica may send that write, so it must not expire the key by that replica's clock.
+    Such a write only settles earlier, undecided writes, so it must not delete the key as expired.
     """
     return not isinstance(request, PutRequest) or not request.repeated or bool(request.operation)
 

@@ -79,7 +79,7 @@ def prune_clock(record: Record) -> Record:
         if isinstance(element.value, Paged):
             standing.update([writer[0] for writer in element.value.writers])
     later: dict[int, int] = {}
-    """Member → how many of its actors the loop below has passed, newest first."""
+    """For each member, how many of its actors the loop below has visited. The loop goes from newest to oldest."""
     places: list[tuple[int, Actor]] = []
     for actor in sorted(clock, reverse=True):
         member = member_of(actor)
@@ -174,7 +174,7 @@ def trace_of(record: Record | None) -> int:
 
 
 def trace_in(body: bytes) -> int:
-    """Read from an encoded record, without decoding it, the mark that transactions leave
+    """Read the flags that multi-key transactions leave in a record, without decoding the record
     (`values.transactions.traces`)."""
     return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
 

@@ -50,9 +50,10 @@ WRITE: Final = 12
 COMMIT_ALL: Final = 13
 """Commit without intents, because all keys are in one replica group (`node.consistent.groups.commits`)."""
 RUN: Final = 14
-"""Run one program, a whole transaction, at the group's leader (`node.consistent.groups.programs`). Feature level 10."""
+"""Run a *program*, an encoded whole transaction, at the replica group's leader (`node.consistent.groups.programs`). It
+needs feature level 10."""
 RUN_BATCH: Final = 15
-"""Run a `Batch` of programs there (`node.consistent.groups.batches`)."""
+"""Run a `Batch` of programs at the replica group's leader (`node.consistent.groups.batches`)."""
 
 NO_VERSION: Final = {1: 1}
 """A version that no key has, because member 0 does not exist."""
@@ -63,18 +64,20 @@ COMMITTED: Final = 1
 ABORTED: Final = 2
 
 Batch = list[list[bytes]]
-"""A list of *sequences*: programs that must take effect in order. For each sequence, the outcomes of a batch have the
-results of the programs that ran. If some did not, one of these reasons follows."""
+"""A list of *sequences*, each a list of programs that must take effect in order. For each sequence, the reply lists the
+results of the programs that ran. If some programs did not run, one of the reasons below follows the results."""
 DECLINED: Final = 0
-"""The next program cannot run at the leader."""
+"""The leader cannot run the sequence's next program."""
 NEXT_BATCH: Final = 1
-"""Send the rest again."""
+"""The sender must send the sequence's remaining programs again, in a later batch."""
 OWN_BATCH: Final = 2
-"""Send the rest again without other sequences, because it has to wait for the disk or for another transaction."""
+"""The sender must send the sequence's remaining programs again in a batch of their own, because they have to wait for
+the disk or for another transaction."""
 
 
 def refused_put(bucket: bytes, key: bytes) -> PutRequest:
-    """A put whose condition never holds. Its refusal, which the replicas decide, settles earlier writes."""
+    """Build a put whose condition never holds. Its refusal goes through consensus, which also decides any earlier
+    writes that are still undecided."""
     return PutRequest(bucket, key, context=Context(NO_VERSION), delete=True, condition=IF_UNCHANGED)
 
 
@@ -84,7 +87,7 @@ def is_ordinary(step: Step | None) -> bool:
 
 
 def is_repeatable(step: Step | None) -> bool:
-    """True if a numbered put with this step may be sent again, because it finds the reply to its first attempt."""
+    """True if a put from `label` with this step is safe to resend, because a repeat gets the first attempt's reply."""
     return step is None or step.action in (WRITE, COMMIT_ALL, RUN, RUN_BATCH)
 
 
@@ -122,7 +125,8 @@ def needs_sync(step: Step | None) -> bool:
 
 
 def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
-    """Choose the write whose key is the primary. Transactions on the same keys choose alike, so they cannot all abort.
+    """Choose the write whose key is the primary. Transactions on the same keys choose the same primary, so they cannot
+    all abort.
 
     A write that installs a prebuilt large collection (`values.pages.adoption`) is preferred, because it cannot be
     stored as an intent.
@@ -171,8 +175,8 @@ class Watch(Protocol):
 
 
 class LeaderKeys(Protocol):
-    """A group's latest records, on which its leader runs one program. After a failure that is not the caller's, the
-    program's result and writes are dropped."""
+    """The keys of a replica group, as a program (a whole transaction) sees them while it runs at the leader. After any
+    failure other than a caller's error, the program's result and writes are discarded."""
 
     def wall_ms(self) -> int: ...
 
@@ -181,7 +185,8 @@ class LeaderKeys(Protocol):
     def put(self, request: PutRequest) -> GetResult | PutResult | Failure: ...
 
     def open_value(self, name: KeyName) -> OpenValue | None:
-        """Return the key's list or stream if it is open. Reading that spares the write which a `get` would cause."""
+        """Return the key's collection with its buffered changes, or None if the caller must use `get`. Unlike `get`,
+        this does not force the changes to be written."""
 
     def is_watched(self, name: KeyName) -> bool:
         """True if a client is blocked on a key that the program has used."""
@@ -194,13 +199,13 @@ class LeaderKeys(Protocol):
     def roll_back(self, savepoint: int) -> None: ...
 
     def postpone(self) -> None:
-        """Leave this program to the next batch. It must not be the first of this one."""
+        """Defer the running program to the next batch. The first program of a batch must not be deferred."""
 
 
 Group = tuple[int, ...]
-"""A replica group, named by its voters."""
+"""A replica group, identified by the member numbers of its replicas."""
 RunProgram = Callable[[bytes, LeaderKeys], bytes | None]
-"""Runs a program without a pause. Returns its result, or None to decline it."""
+"""Runs a program without yielding to the event loop. Returns its result, or None if it cannot run at the leader."""
 
 
 class Transactions(Protocol):
@@ -210,7 +215,8 @@ class Transactions(Protocol):
         """Write all keys or none, at one moment between the call and the reply."""
 
     def log_position(self, reply: Callable[[int], None]) -> None:
-        """Reply with a position for `delete_at`, or with 0 unless one group, with this node, has all keys."""
+        """Reply with the current position in the replica group's log, for `delete_at`. Replies with 0 unless a single
+        group holds all `conflicts=none` keys, and this node is in it."""
 
     def delete_at(
         self, position: int, keys: Sequence[KeyName], reply: Callable[[CommitResult | Failure], None]
@@ -226,13 +232,13 @@ class Transactions(Protocol):
     def label_batch(
         self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
     ) -> tuple[PutRequest, Callable[[], None]]:
-        """Like `label`, for the put that takes a batch to the leader. No other unanswered batch may have this `slot`.
+        """Build and `label` the put that carries a batch to the leader. No other unanswered batch may have this `slot`.
 
         `uses` has each program's first key, and whether the program may write. A batch that `waits` is one blocked pop.
         """
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
-        """Like `label`, for the put that takes a program to the leader of its first key. If that put is done, its
+        """Build and `label` the put that carries a program to the leader of its first key. If that put succeeds, its
         only outcome is the program's result."""
 
     def serve_programs(self, run: RunProgram) -> None: ...
@@ -279,9 +285,11 @@ class Transactions(Protocol):
         """True if a client of any node has recently been blocked in a pop from this key."""
 
     def has_waiting_pop(self, key: KeyName) -> bool:
-        """True if a pop from this key waits at this node's leader, which will serve it after the running batch."""
+        """True if this node leads the key's group and holds a blocked pop of the key, to serve after the running
+        batch."""
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
-        """Wait until the blocked pops of these keys have tried their current versions, for at most `PUSH_WAIT_MS`."""
+        """Wait until the pops that are blocked on these keys have been retried on the keys' current values, for at most
+        `PUSH_WAIT_MS`."""
 
     def watch(self, key: KeyName, wake: Callable[[], None]) -> Watch: ...

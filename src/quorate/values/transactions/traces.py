@@ -25,7 +25,7 @@ TRACED_BUCKETS_MAX: Final = 1_000
 WRITTEN: Final = 1
 """A transaction wrote this key together with others."""
 ACROSS_BUCKETS: Final = 2
-"""The transaction also wrote a key in another bucket."""
+"""The transaction that wrote this key also wrote a key in another bucket."""
 ANY: Final = WRITTEN | ACROSS_BUCKETS
 
 
@@ -35,7 +35,8 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     buckets: Annotated[dict[Bucket, Trace], msgspec.Meta(max_length=TRACED_BUCKETS_MAX)] = {}
     """Stored bucket name (`metadata.bucket_epochs`) → the union of the traces stored in that bucket."""
     all_before: Count = 0
-    """Every bucket whose epoch (`metadata.bucket_epochs`) is below this number may have any trace."""
+    """Every bucket whose epoch (`metadata.bucket_epochs`) is below this number is assumed to have all kinds of
+    traces."""
     emptied: Count = 0
     """Set only in replies: a ring version at which the sender had lost its disk
     (`node.consistent.transactions.emptied_check`); 0 if it has not."""

@@ -186,11 +186,11 @@ def _without_kept_expired(siblings: list[Sibling]) -> list[Sibling]:
 
 
 def _end_together(siblings: list[Sibling]) -> None:
-    """Make each *blind* write (one without a context) expire no later than the blind writes after it.
+    """Shorten the TTL of each *blind* write (one without a context), so that it does not outlive later blind writes.
 
     A blind write was meant to replace the older value, so that value must not reappear when the write expires. Writers
-    with a context expect siblings, so their values end only with a write that has `hides_older`. `siblings` are sorted
-    oldest first.
+    with a context expect siblings, so their values expire early only if a later write has `hides_older`. `siblings` are
+    sorted oldest first.
     """
     ends_blind: Sibling | None = None
     ends_all: Sibling | None = None
@@ -236,7 +236,7 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     latest = winner(siblings)
     shown = representatives(siblings)[siblings.index(latest)] if latest.operation else latest
     if shown.operation != latest.operation:
-        # If the write that ended the retry has several attempts itself, keep the latest, so that all replicas agree.
+        # If the write that replaced the retry has several attempts itself, keep the latest, so that all replicas agree.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
         if ender := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
             return [latest, winner(ender)]
@@ -247,8 +247,8 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
     """The siblings that lost under last-write-wins but must stay, flagged as `losers`, because they hold operation ids
     that are needed to recognise late retries.
 
-    A loser's own id is needed only if its time is within the clock skew of the winner's. With `with_names`, a loser may
-    also stay for hashed ids, or for a full `ended` list, which may have dropped the winner's id.
+    A loser's own id is needed only if its time is within the clock skew of the winner's. With `with_names`, a loser
+    also stays if it lists hashed ids, or if its `ended` list is full and may have dropped the winner's id.
     """
     is_in_doubt = with_names and is_later_attempt(winners[-1])
     listed = {entry for one in winners for entry in one.ended}

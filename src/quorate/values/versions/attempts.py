@@ -45,7 +45,8 @@ _OPERATION_PREFIX: Final = 0x7A11EE
 
 
 def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
-    """Orders copies of one value: by how often their expiry was changed (`kind`), then by the later expiry."""
+    """The sort key for copies of one value. They are ordered by how often their expiry was changed (`kind`), then by
+    the later expiry."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
 
@@ -71,7 +72,7 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
 
 
 def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
-    """`sibling`, without the `ended` ids of old retries that can no longer be in flight (`retention`)."""
+    """Drop from `sibling.ended` the ids of old retries that can no longer be in flight (`retention`)."""
     if not is_long(sibling.ended):
         return sibling
     return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
@@ -102,14 +103,14 @@ def name_of_dot(actor: Actor, counter: int) -> int:
 
 
 def name_of_operation(operation: int) -> int:
-    """The name (hash) of `operation`. Listing it ends the operation just as the id does, but never pushes clients' ids
-    out of a full list."""
+    """Hash an operation id into a *name*. In an `ended` list, the name hides retries just as the id does, but never
+    pushes clients' ids out of a full list."""
     return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
 def as_listed(names: list[int]) -> list[int]:
-    """`names`, with each hash of a dot hashed again by `name_of_operation`. Even a full `ended` list keeps a few
-    entries of that form."""
+    """Convert the dot hashes among `names` into operation hashes (`name_of_operation`), because even a full `ended`
+    list keeps a few entries of that form."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
 
 
@@ -156,7 +157,7 @@ def _is_recent(time: int, now_ms: int) -> bool:
 
 
 def is_derived(operation: int) -> bool:
-    """True for a name or a retry's time (`retention`), and False for an id that a client has chosen."""
+    """True if this `ended` entry is a hash or a retry's time (`retention`), and False if it is a client's own id."""
     return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
 
 
@@ -174,7 +175,7 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     """For each sibling, its *representative*: the one that readers see in its place. Usually that is the sibling
     itself.
 
-    - Among attempts at one write, it is the one with the highest `expiry_rank`, then the highest dot.
+    - Among attempts at one write, it is the attempt with the highest `expiry_rank`, then the highest dot.
     - For an ended operation, it is the sibling that has ended it.
     - For a sibling that has lost under last-write-wins, it is the winner.
 
@@ -221,7 +222,7 @@ def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int
 
 
 def ends_among(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
-    """The operations that `ender` has ended, including those of `siblings` that it lists only by name."""
+    """Return the ids of the writes that `ender` has replaced, including writes in `siblings` that it lists by hash."""
     ends, ended = ender.ends, ender.ended
     for sibling in siblings:
         if ended and sibling.operation and name_of_operation(sibling.operation) in ended:
@@ -257,7 +258,7 @@ def has_ended(record: Record, operation: int) -> bool:
 
 
 def lists_as_ended(record: Record, operation: int) -> bool:
-    """Like `has_ended`, but only if the id itself is listed, and not merely its name (`unfinished_puts`)."""
+    """Like `has_ended`, but only if the id itself is listed, and not merely its hash (`unfinished_puts`)."""
     for sibling in record.siblings:
         if (sibling.ended or sibling.deleted) and operation != sibling.operation and operation in sibling.ends:
             return True

@@ -60,7 +60,7 @@ def client_context(record: Record, key_hash: int) -> Context:
 
 
 def with_shown(context: Context, siblings: list[Sibling]) -> Context:
-    """`context`, noting that its client was shown only `siblings`, although the clock may cover other writes."""
+    """Record in `context` that its client was shown only `siblings`, although the clock may cover other writes."""
     clock = context.clock
     if not siblings:
         return Context(clock, context.time, context.key_hash, context.ended, context.marks, () if clock else None)
@@ -76,7 +76,7 @@ def operations_of(siblings: list[Sibling]) -> tuple[int, ...]:
 
 
 def without_unread_strings(seen: Context) -> Context:
-    """`seen` with its clock lowered below the expired values in `Context.unread`, so that a put leaves them."""
+    """Lower the clock of `seen` below the expired values in `Context.unread`, so that a put does not replace them."""
     if not seen.unread:
         return seen
     lowered = {one: end_of_block(last) - BLOCK if one in seen.unread else last for one, last in seen.clock.items()}
@@ -146,7 +146,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:
-    """`seen`, extended to cover all attempts at a write if it covers one of them, or lists the write's id in
+    """Extend the context `seen` to cover all attempts at a write, if it covers one of them or lists the write's id in
     `ended`."""
     siblings = record.siblings
     if len(siblings) < 2 and not seen.ended:

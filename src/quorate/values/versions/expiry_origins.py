@@ -60,7 +60,7 @@ class Stamp(NamedTuple):
     """TTL changes of values older than this HLC time may have been lost in a merge; 0: none was lost."""
 
     def changed(self, time: int) -> Stamp:
-        """The stamp after a change of the expiry of the edit that was written at `time`."""
+        """Return the stamp after a TTL change on the edited value that was written at `time`."""
         return Stamp(max(self.changed_on, time), self.floor)
 
 
@@ -86,7 +86,7 @@ def stamp_of(value: Sibling) -> Stamp | None:
 
 
 def stamp_to_write(value: Sibling) -> Stamp | None:
-    """The stamp of `value`, or None if it is not an edit. An edit that stores no stamp gets one that assumes that
+    """The stamp of `value`, or None if it is not an edit. If an edit has no stored stamp, the result assumes that
     earlier TTL changes were lost."""
     return stamp_of(value) or (Stamp(0, value.time) if value.origin else None)
 
@@ -128,7 +128,8 @@ def _version_of(value: Sibling) -> Version:
 
 
 def with_latest_expiries(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
-    """The `siblings` that survive a merge of `left` and `right`, each with the latest expiry of its origin."""
+    """Give each edited value in `siblings` the latest expiry that `left` or `right` has for the write at which its TTL
+    began (its *origin*)."""
     versions = [version for record in (left, right) for version in versions_in(record)]
     return [_with_latest(one, versions, left, right) if one.origin else one for one in siblings]
 
@@ -151,7 +152,8 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
 
 
 def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
-    """True if `record` has replaced all values of `origin`, and has writes that `other` has not seen."""
+    """True if `record` has replaced all values whose TTL began at `origin`, and has writes that `other` has not
+    seen."""
     if descends(other.clock, record.clock) or any(one.origin == origin for one in versions_in(record)):
         return False
     actor, began = origin[0], origin[-1]

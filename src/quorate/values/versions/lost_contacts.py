@@ -11,14 +11,15 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 LOSSES_MAX: Final = 64
-"""The most losses remembered for one member. Beyond that, the two that are closest in time are merged."""
+"""The most losses of contact that are remembered for one member. Beyond that, the two that are closest in time are
+merged."""
 HANDOFF_MS_MIN: Final = 10_000
 
 
 class Loss(NamedTuple):
     first_ms: int
     last_ms: int
-    """The loss happened between the Unix times `first_ms` and `last_ms`."""
+    """Contact was lost between the Unix times `first_ms` and `last_ms`."""
     awaits_hints: bool
     """True if hints from the time without contact may still arrive. They are assumed to be delivered once the member
     has been back for as long as it was away."""
@@ -71,11 +72,12 @@ class LostContacts:
             member.returned_ms = now_ms
 
     def forget(self, number: int) -> None:
-        """Discard the losses of a member that has left the cluster."""
+        """Discard the recorded losses of contact with a member that has left the cluster."""
         self._members.pop(number, None)
 
     def losses_affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
-        """Return the losses during which one of `replicas` may have accepted a write that has not arrived here yet."""
+        """Return the losses of contact during which one of `replicas` may have accepted a write that has not arrived
+        here yet."""
         losses: list[Loss] = []
         for member in self._members.values():
             contact_ms = member.contact_ms(now_ms)

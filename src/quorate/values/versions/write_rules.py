@@ -14,7 +14,7 @@ EXPIRED_KEPT_MS: Final = 600_000
 """How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
 has extended their TTL (`values.expiry.key_epochs`)."""
 SUPERSEDED_KEPT_MS: Final = 10_000
-"""How long a collection keeps expired elements if those written after their expiry have expired too. It equals the
+"""How long a collection keeps expired elements once the key has been recreated and has expired again. It equals the
 timeout of a write to another region."""
 NOTICED_WITHIN_MS: Final = 3_000
 """The time within which a node notices that a replica in its region is unreachable."""
@@ -38,7 +38,8 @@ class Rules:
         self.lost_contact_ms = 0
         """The Unix time at which the coordinator last lost contact with a member."""
         self.losses: Callable[[], list[Loss]] = list
-        """Returns the recent losses of contact with the key's replicas. It is lazy because few writes need them."""
+        """Returns the recent losses of contact with the key's replicas. It is a function because few writes need the
+        list."""
 
     @property
     def in_flight_max_ms(self) -> int:
