@@ -430,8 +430,8 @@ class NodeVersions(NewVersions):
                 elements = with_observed_resets(elements, kept, resets, event.dot, event.time) if resets else elements
             new = sync(here, Record({**seen.clock, event.actor: event.counter}, [event], elements))
         else:
-            # Another write has replaced the put on this node. Still remove the versions that replicas reported. If they
-            # are later than the replacing write, repeat the put.
+            # Another write has replaced the put on this node. Still remove the reported versions. If they are later
+            # than the replacing write, repeat the put.
             new = sync(here, Record(seen.clock, [], sent.elements))
             # If the put lost only to a later timestamp, repeating it must keep the elements written since.
             has_lost = _has_lost(here, new, told, last_write_wins)
@@ -440,8 +440,7 @@ class NodeVersions(NewVersions):
                     return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
-                # Nothing is left to do: the write that read and replaced this put has also replaced the reported
-                # versions.
+                # The write that read and replaced this put has also replaced the reported versions, so change nothing.
                 new = here
         if last_write_wins:
             new = resolve_last_write_wins(new, True)

@@ -147,8 +147,7 @@ class PeerConnection:
         self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
-        """How many bytes `send` can queue without calling `_make_room`. They fit in the output buffer and in one
-        frame."""
+        """How many bytes are sure to fit in both the output buffer and one frame, so `send` need not check."""
 
     # The `asyncio.Protocol` methods, which the event loop calls.
 
