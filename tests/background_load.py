@@ -25,7 +25,7 @@ SAMPLE = 200
 
 
 class BackgroundClients:
-    """A context manager: the users start on entry, and finish their current requests on exit."""
+    """A context manager: the clients start on entry, and finish their current requests on exit."""
 
     def __init__(self, addresses: Sequence[str], bucket: str = "orders", timeout_ms: int = PATIENT_TIMEOUT_MS) -> None:
         self._addresses = addresses
@@ -56,7 +56,7 @@ class BackgroundClients:
         assert enough, f"{writes} writes did not come about"
 
     def served(self, writes: int) -> bool:
-        """Wait for this many more acknowledged writes, or until one fails."""
+        """Wait for this many more acknowledged writes. Returns False if a request fails, or if the wait times out."""
         with self._lock:
             target = len(self.written) + writes
             self._lock.wait_for(lambda: len(self.written) >= target or bool(self.failures), PATIENCE_S)
@@ -92,7 +92,7 @@ class BackgroundClients:
 
 
 class RepeatedCalls:
-    """Calls each of these functions again and again on a thread of its own, with a number that grows."""
+    """Calls each function in a loop on its own thread, and passes it an increasing number."""
 
     def __init__(self, *works: Callable[[int], object]) -> None:
         self.failures: list[BaseException] = []
@@ -129,7 +129,7 @@ class RepeatedCalls:
 
 
 def run_during_fault(cluster: Cluster, bucket: str, trouble: Callable[[BackgroundClients], None]) -> None:
-    """Run the users before, during and after `trouble`, which undoes its own fault. Then check their replies."""
+    """Run the clients before, during and after `trouble`, which undoes its own fault. Then check their replies."""
     with BackgroundClients(cluster.addresses, bucket) as users:
         users.wait_for(100)
         trouble(users)

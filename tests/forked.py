@@ -34,7 +34,7 @@ class Forked:
     def __init__(
         self, arguments: Sequence[str], environment: Mapping[str, str], files: tuple[int, int, int], daemon: bool
     ) -> None:
-        theirs = [Connection(os.dup(file)) for file in files]  # A type that multiprocessing can send.
+        theirs = [Connection(os.dup(file)) for file in files]  # multiprocessing can send a `Connection`.
         self._process = _SERVER.Process(target=_run, args=(list(arguments), dict(environment), theirs), daemon=daemon)
         self._process.start()
         for file in theirs:
@@ -87,7 +87,7 @@ def _run(arguments: list[str], environment: dict[str, str], files: list[Connecti
         file.close()
     os.environ.clear()
     os.environ.update(environment)
-    stdin = io.FileIO(0)  # multiprocessing has closed the other one.
+    stdin = io.FileIO(0)  # multiprocessing has closed the original `sys.stdin`.
     stdin.name = "<stdin>"
     sys.stdin = io.TextIOWrapper(io.BufferedReader(stdin))
     sys.argv = [program.__file__, *arguments]

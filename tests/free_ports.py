@@ -75,7 +75,7 @@ def held_port() -> Iterator[int]:
     """
     with socket.socket() as holder:
         holder.bind(("127.0.0.1", 0))
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Afterwards, so that it gets an unused port.
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # Set after the bind, so that the port is unused.
         yield holder.getsockname()[1]
 
 

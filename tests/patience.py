@@ -1,4 +1,4 @@
-"""Repeats a single request that a busy machine has made time out. A wrong answer is never repeated.
+"""Repeats a request that timed out because the machine was busy. A wrong answer is never retried.
 
 A node waits one second for the others, and any process may stall for longer. Only for requests that are safe to repeat.
 """

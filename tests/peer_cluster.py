@@ -57,7 +57,7 @@ class _Timer:
 
 
 class ManualTime:
-    """The `Clock` and `Scheduler` ports, moved by hand: nothing happens but in `turn` and `advance`."""
+    """The `Clock` and `Scheduler` ports under a test's control: callbacks run only in `turn` and `advance`."""
 
     def __init__(self) -> None:
         self.now_ms = 1000.0
@@ -84,7 +84,7 @@ class ManualTime:
         return timer
 
     def turn(self) -> None:
-        """Run what was due when the turn began."""
+        """Run the callbacks that were due when this call began."""
         for _ in range(len(self._soon)):
             self._soon.popleft()()
 
@@ -113,13 +113,13 @@ class RecordingHandler:
         self.displaced: list[str] = []
         self.incarnation = 1
         self.greetings: list[tuple[int, int, bytes]] = []
-        """(member, its incarnation, what it said)."""
+        """The greetings received, each as (member, its incarnation, the greeting's bytes)."""
         self.refuse = ""
-        """Why whoever connects is refused."""
+        """The reason for refusing every peer that connects. Empty to accept them."""
         self.answers = True
-        """Do peers answer when they are asked whether they are there?"""
+        """True if peers answer the liveness checks that `ask` makes."""
         self.answer: CandidacyReply | None = None
-        """What candidates are answered; None: nothing."""
+        """The reply to nodes that ask to join. None sends no reply."""
         self.react: Callable[[int, PeerMessage], None] | None = None
         self.on_connect: Callable[[int], None] | None = None
         self.on_disconnect: Callable[[int], None] | None = None

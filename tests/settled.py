@@ -37,8 +37,7 @@ def wait_until_all_connected(link: Link, *, names: Iterable[str]) -> None:
 
 
 def wait_until_hints_are_delivered(link: Link) -> None:
-    """Wait until all hints are delivered, and the replicas know that. Until then, they report that they are being
-    filled."""
+    """Wait until all hints are delivered, and no replica reports any more that it is being filled."""
 
     def home() -> bool:
         status = link.document("KV.STATUS")

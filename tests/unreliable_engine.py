@@ -89,10 +89,10 @@ class UnreliableEngine(MemoryEngine):
         *,
         apply_failed_writes: bool = False,
     ) -> None:
-        """Make `operations` fail with `error` until further notice, or with None no longer (see the invariants).
+        """Make `operations` fail with `error` from now on. None ends the failures (but see the module's invariants).
 
-        With `apply_failed_writes` a write that fails is stored nevertheless: the port leaves that open, so a caller
-        must bear both.
+        With `apply_failed_writes`, a write that fails is stored anyway. The port allows both outcomes, so callers must
+        handle both.
         """
         for operation in operations:
             if error is None:

@@ -101,7 +101,8 @@ class Page:
         self.until(pressed, f"{element_id} could be pressed")
 
     def until_listed(self, holds: Callable[[], Any], what: str) -> None:
-        """Wait for the list of keys. On a busy machine, the search stops early and offers its button for more."""
+        """Wait until `holds()` is true of the key list. Clicks for more keys if a busy machine ends the search
+        early."""
         more = "const more = document.getElementById('keys-more'); if (!more.hidden) more.click()"
         self.until(lambda: holds() or self.driver.execute_script(more), what)
 

@@ -56,7 +56,7 @@ def fill(client: Any) -> None:
 
 
 def work(client: Any, ended: threading.Event) -> None:
-    """Reads and writes at a changing rate, so that there is something to see."""
+    """Read and write at a changing rate, so that the charts have something to show."""
     while not ended.wait(0.03 + 0.015 * math.sin(time.monotonic() / 9)):
         with suppress(redis.RedisError):
             client.set(f"sessions:s{random.randrange(500)}", b"x" * 200)

@@ -40,7 +40,7 @@ def driver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrom
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node: no request can time out while it waits for another process."""
+    """A cluster of a single node, so that no request can time out waiting for another process."""
     with contextmanager(clusters)(tmp_path_factory.mktemp("console")) as make:
         cluster = make(nodes=1, patient=True)
         assert cluster.cli("bucket", "set", "ordered", "conflicts=none").returncode == 0
@@ -337,7 +337,7 @@ def test_a_membership_change_is_described_and_offers_abort_only_while_that_is_po
 
 
 def write_item(page: Page, *buttons: str) -> None:
-    """Click these, and wait until the editor has closed."""
+    """Click these buttons, and wait until the editor has closed."""
     for button in buttons:
         page.click(button)
     page.until(lambda: not page["item"].is_displayed() or page.text("item-result"), "the write has ended")

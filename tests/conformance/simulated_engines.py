@@ -1,4 +1,4 @@
-"""The simulator's engine, with the methods that the suite of all engines needs."""
+"""Adapts the simulator's storage engine to the conformance tests that every engine must pass."""
 
 from __future__ import annotations
 

@@ -162,7 +162,7 @@ def test_scan_is_ordered_and_keeps_its_bounds(lab: EngineFactory) -> None:
     assert [key for key, _ in engine.scan(Space.DATA, b"\x00", END, reverse=True)] == sorted(keys, reverse=True)
 
 
-def test_scan_reads_a_snapshot_from_its_start(lab: EngineFactory) -> None:
+def test_a_scan_ignores_writes_made_after_it_was_created(lab: EngineFactory) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
@@ -175,7 +175,7 @@ def test_scan_reads_a_snapshot_from_its_start(lab: EngineFactory) -> None:
     assert len(contents(engine)) == 251
 
 
-def test_every_scan_of_a_pin_reads_the_pinned_snapshot(lab: EngineFactory) -> None:
+def test_scans_of_a_pinned_snapshot_ignore_later_writes(lab: EngineFactory) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])

@@ -86,7 +86,7 @@ def test_random_draws_stay_in_their_bounds_and_differ() -> None:
     assert [SystemRng().random() for _ in range(3)] != [SystemRng().random() for _ in range(3)]
 
 
-def test_soon_runs_callbacks_later_and_in_order(turns: LoopRunner) -> None:
+def test_call_soon_runs_callbacks_later_and_in_order(turns: LoopRunner) -> None:
     for number in range(5):
         turns.scheduler.call_soon(turns.note(number))
     assert turns.notes == []
@@ -164,7 +164,9 @@ def test_cancelled_timers_do_not_pile_up(turns: LoopRunner) -> None:
     kept.cancel()
 
 
-def test_a_timer_that_renews_itself_does_not_hold_the_loop(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_timer_that_reschedules_itself_does_not_block_the_loop(
+    turns: LoopRunner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The timer yields even if the clock has not moved, so that its next deadline is already due."""
 
     def renew() -> None:
@@ -206,7 +208,7 @@ def test_an_earlier_timer_overtakes_a_later_one(turns: LoopRunner) -> None:
     assert turns.scheduler.pending() == 1
 
 
-def test_output_is_flushed_in_the_iteration_that_has_made_it(turns: LoopRunner) -> None:
+def test_call_last_runs_after_the_other_work_of_the_same_loop_iteration(turns: LoopRunner) -> None:
     scheduler = turns.scheduler
 
     def work() -> None:

@@ -140,7 +140,7 @@ def network(request: pytest.FixtureRequest) -> Iterator[Network]:
 
 
 def connect(network: Network, *numbers: int) -> dict[int, Transport]:
-    """Start these members, and wait until each is connected with each."""
+    """Start these members, and wait until every pair of them is connected."""
     transports = {number: network.start(number) for number in numbers}
     network.run_until(
         lambda: all(transports[a].connected(b) for a in numbers for b in numbers if a != b),

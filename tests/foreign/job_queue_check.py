@@ -46,7 +46,7 @@ def _run_jobs(queue: JobQueue, cluster: Cluster, victim: int) -> None:
 
 
 def _proposer_port(cluster: Cluster, key: str) -> int:
-    """Return the port of the node that orders the queue's writes, whose loss hurts most."""
+    """Return the port of the node that orders the queue's writes. Losing that node disrupts the queue most."""
     with Redis.from_url(f"redis://{cluster.address()}", socket_timeout=EVENT_TIMEOUT_S) as client:
         slot = client.execute_command("CLUSTER", "KEYSLOT", key)
         return next(

@@ -97,7 +97,7 @@ def test_a_sentinel_client_continues_after_its_node_is_killed(
 ) -> None:
     with closing(JobQueue(command(), [0] * workers, tmp_path)) as application, ThreadPoolExecutor() as pool:
         recoveries_s = []
-        for node in NODES:  # A client that stays with its new node loses it in the next round.
+        for node in NODES:  # Kill every node in turn, so that a client also loses the node that it moved to.
             work(application)
             killed_s = time.monotonic()
             cluster.node(node).kill()

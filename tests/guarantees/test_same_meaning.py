@@ -76,7 +76,7 @@ def test_an_edit_that_changes_no_byte_keeps_the_content_type_and_counts_as_a_wri
 @pytest.mark.parametrize("write", ["INCR b:k", "SET b:k 1 KEEPTTL"])
 def test_getex_from_another_region_succeeds_on_a_busy_key(write: str) -> None:
     cluster = two_regions()
-    cluster.postpones = between_regions(0)  # Leaves the usual 40 ms.
+    cluster.postpones = between_regions(0)  # Adds no delay to the usual 40 ms between regions.
     cluster.call(EU, "KV.BUCKET b conflicts=none; wait 2000; INCR b:k")
     writer = session_at(cluster, EU)
     for delay_ms in range(0, 1_200, 30):
@@ -106,7 +106,7 @@ def test_getex_changes_only_strings_and_counters() -> None:
             assert found[1::2] == ([500, -1, 0] if creation in strings else [-2, -2, 0]), creation
 
 
-# --- Every command is sent behind every other.
+# --- Every pair of commands is sent both as a pipeline and one at a time.
 
 
 MANY = " ".join(f"b:{{k}}other{number}" for number in range(70))
@@ -132,7 +132,7 @@ COMMANDS = [
     "KV.DEL @",
 ]
 LISTING = "SCAN 0 MATCH b:{k}key*"
-"""Each command sees the commands that were sent before it, and no later change."""
+"""A listing, which is sent only as the second command of a pair. It must see the first command's change."""
 
 
 def comparable_reply(replies: list[Any], key: str) -> list[str]:

@@ -91,7 +91,8 @@ def empty_caches(cluster, blocked, read_ms=READ_MS):
         blocked.add(" ".join(f"{Path(one.filename).stem}.{one.name}" for one in frames))
 
     def is_busy(storage):
-        """A parked request, such as a transaction's clean-up, would lose the rows that it has just warmed."""
+        """True if the store is still using cached rows, for example for a transaction's clean-up, so its caches must
+        stay."""
         return storage.cold_reads.requests or any(tail.recent for tail in storage.tails.busy)
 
     cluster.world.run(50)
@@ -261,7 +262,7 @@ def test_page_garbage_collection_takes_a_small_share_of_a_slow_disk():
 
 
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_a_read_of_a_cached_key_overtakes_disk_reads_which_keep_their_order(bucket):
+def test_a_cached_read_overtakes_commands_that_wait_for_the_disk_and_those_stay_in_order(bucket):
     cluster = paged_cluster(bucket)
     empty_caches(cluster, set(), read_ms=100)
     cluster.call(1, "SET b:{k}hot 1; wait 500; PING")

@@ -17,7 +17,7 @@ from tests.unit.client_flavours import connected
 pytestmark = pytest.mark.integration
 
 REFUSED_MS = 2_000
-"""A call can name the cause only if a node has answered it."""
+"""The time limit of refused calls. It must let a node answer, or the error cannot name the cause."""
 
 
 def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:

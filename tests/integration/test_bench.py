@@ -52,7 +52,7 @@ def test_a_benchmark_leaves_no_process_behind(shared_cluster: Cluster, end: sign
         env=ENVIRONMENT,
         start_new_session=True,
     ) as bench:
-        # Each process writes a value of its own, and only one of them writes this key before the phase begins.
+        # Each process writes a different value, so a second value under this key shows that the run has begun.
         values: set[bytes] = set()
         while len(values) < 2:
             done = shared_cluster.cli("get", bucket, "user000000000000")

@@ -1,4 +1,4 @@
-"""Clients that leave during a blocking pop, on real sockets: only these show a close behind unread bytes."""
+"""Clients disconnect during a blocking pop. Only real sockets can have a close queued behind unread bytes."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
             return [(found := link.command("GET", f"p:{key}")) and json.loads(found)["price"] for key in "abc"]
 
         link.command("SET", "shop:a", "1")
-        for first in range(0, 6_000, 2_000):  # Large enough for pages.
+        for first in range(0, 6_000, 2_000):  # Enough members for the collection to be stored in pages.
             link.command("HSET", "shop:large", *[word for n in range(first, first + 2_000) for word in (n, "v" * 50)])
         link.command("KV.BUCKET", "p", "read_only=true")
         first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))

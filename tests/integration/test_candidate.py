@@ -168,7 +168,7 @@ def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Pa
     again = begin(None)
     assert (again.newborn, again.identity, again.cluster.founding()) == (False, identity, value)
     assert read_cluster_file(directory.cluster_path) == cluster
-    # The founders' file is of the same cluster and does not know this node: only its password counts.
+    # The founders' cluster file does not list this node, so only the password is taken from it.
     founders = found_cluster(
         CLUSTER_ID,
         [make_member(1)],
@@ -208,7 +208,7 @@ def test_a_joining_node_stops_waiting_when_it_is_refused(
 def test_a_cluster_with_users_is_not_joined_without_a_password(
     run: Callable[[Any], None], tmp_path: Path, password: str
 ) -> None:
-    """The node would give every right to all clients that reach it."""
+    """Without a password, the node would grant full access to every client that reaches it."""
 
     async def main() -> None:
         both = members()
@@ -327,7 +327,9 @@ def test_a_joining_node_ignores_an_invalid_ring_or_one_of_another_cluster(
 
 
 @pytest.mark.parametrize("known", [1, 2])
-def test_a_lone_member_is_not_restarted_as_a_joiner_of_its_own_cluster(run: Callable[[Any], None], known: int) -> None:
+def test_a_directory_copied_before_the_other_members_joined_is_refused_with_advice(
+    run: Callable[[Any], None], known: int
+) -> None:
     """The node's directory is a copy from before the others joined, so neither side knows the other's address."""
 
     async def main() -> None:

@@ -148,7 +148,7 @@ def add_one(value: int | None) -> int:
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(10, marks=pytest.mark.slow)])
-def test_100_updates_from_threads_all_succeed(db: quorate.Client, shared_cluster: Cluster, count: int) -> None:
+def test_concurrent_updates_from_threads_all_succeed(db: quorate.Client, shared_cluster: Cluster, count: int) -> None:
     with ExitStack() as stack, ThreadPoolExecutor(100) as pool:
         banks = [stack.enter_context(quorate.connect(shared_cluster.addresses)).bucket("bank") for _ in range(count)]
         results = list(pool.map(lambda number: banks[number % count].update(f"threads{count}", add_one), range(100)))
@@ -156,7 +156,9 @@ def test_100_updates_from_threads_all_succeed(db: quorate.Client, shared_cluster
 
 
 @pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.slow), 10])
-def test_100_updates_from_tasks_all_succeed(db: quorate.Client, shared_cluster: Cluster, count: int) -> None:
+def test_concurrent_updates_from_asyncio_tasks_all_succeed(
+    db: quorate.Client, shared_cluster: Cluster, count: int
+) -> None:
     async def main() -> list[int]:
         async with AsyncExitStack() as stack:
             clients = [

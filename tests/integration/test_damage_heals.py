@@ -47,7 +47,7 @@ def filled(cluster: Cluster) -> Path:
 
 
 def tables(store: Path) -> list[Path]:
-    """The last table file has the records."""
+    """Return the store's table files, smallest first. The largest one holds the records."""
     return sorted(store.glob("rocksdb/*.sst"), key=lambda table: table.stat().st_size)
 
 

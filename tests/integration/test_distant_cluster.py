@@ -57,7 +57,7 @@ def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
             sys.stderr.write(cluster.logs())
 
 
-def test_the_synchronous_client_outlasts_a_killed_node(far_cluster: Cluster) -> None:
+def test_the_synchronous_client_keeps_working_when_a_distant_node_is_killed(far_cluster: Cluster) -> None:
     with quorate.connect(far_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         assert db.ring().version == 1, "the nodes have kept their addresses"
         bucket = db.bucket("b")
@@ -69,7 +69,7 @@ def test_the_synchronous_client_outlasts_a_killed_node(far_cluster: Cluster) -> 
             bucket.put(f"k{number}", number)
 
 
-def test_the_asynchronous_client_outlasts_a_paused_node(far_cluster: Cluster) -> None:
+def test_the_asynchronous_client_keeps_working_when_a_distant_node_is_paused(far_cluster: Cluster) -> None:
     async def main() -> None:
         async with quorate.aio.connect(far_cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             bucket = db.bucket("b")

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.integration]
 
 ROWS = 1_000
 SLOWLY = ("--batch", "1")
-"""Enough rows that an import is still running when a test interrupts it."""
+"""Options that slow an import down, so that it is still running when a test interrupts it."""
 StartImport = Callable[..., subprocess.Popen[bytes]]
 
 
@@ -125,7 +125,7 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     for _ in range(2):
         done_before = wait_for_progress(tmp_path / "p.jsonl", process, beyond=done_before)
         cluster.kill_all()
-        process.send_signal(signal.SIGSTOP)  # Enough rows that the import is still running at the second kill.
+        process.send_signal(signal.SIGSTOP)  # Pause the import, so that it is still running at the second kill.
         cluster.start()
         held = exported(cluster, tmp_path / "out.jsonl", node=2)
         missing = [row["Package"] for row in rows[:done_before] if row["Package"] not in held]

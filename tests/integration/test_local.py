@@ -116,7 +116,7 @@ def test_fault_injection_waits_for_a_bucket_change_in_progress(three):
     assert siblings(alone) == ["w is 1"]
 
 
-def test_nodes_on_one_side_stay_connected_and_a_restart_keeps_the_partition(three):
+def test_a_partition_keeps_each_side_connected_and_survives_a_node_restart(three):
     three.partition("n2", "n3")
     three.restart("n1", "n3")
     three.connect("n3").bucket("notes").put("k", "majority")
@@ -201,7 +201,7 @@ def test_the_cluster_outlives_the_thread_that_started_it_and_works_inside_an_eve
     assert asyncio.run(cell_of_a_notebook()) == ["v"]
 
 
-def test_the_asyncio_cluster_has_the_same_faults():
+def test_the_asyncio_local_cluster_can_inject_the_same_faults():
     async def run():
         async with quorate.aio.local(nodes=2) as cluster:
             await cluster.client.bucket("notes").configure(r=1, w=1)

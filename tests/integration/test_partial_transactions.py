@@ -34,7 +34,7 @@ def refusal(cluster: Cluster, *arguments: object) -> str:
 
 
 def stock(cluster: Cluster) -> None:
-    """`bank` has had a transaction, `left` and `right` have shared one, and `locks` has had none."""
+    """Fill the buckets: one transaction in `bank`, one across `left` and `right`, and none in `locks`."""
     for name in ("bank", "left", "right", "locks"):
         run(cluster, "bucket", "set", name, "conflicts=none")
     with client(cluster) as db:

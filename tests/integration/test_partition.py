@@ -73,7 +73,7 @@ class Side:
         self._thread.submit(enter).result(timeout=10)
 
     def connect(self, other: Side) -> None:
-        """The route to the other side."""
+        """Add the route to the other side."""
         route = [f"{other.address}/32", "via", other.link_address, "dev", self.interface, "src", self.address]
         ip("-n", self.name, "route", "replace", *route)
 

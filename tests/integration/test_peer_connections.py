@@ -86,7 +86,7 @@ def test_an_unauthenticated_connection_does_not_replace_an_existing_one(run: Cal
 
 
 def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], None]) -> None:
-    """The hello was checked against an older ring than the proof."""
+    """The member is in the ring when its hello is checked, and removed before its proof arrives."""
 
     async def main() -> None:
         both = members()
@@ -127,7 +127,7 @@ def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Ca
 def test_the_connection_of_the_higher_numbered_node_stays_when_two_nodes_dial_each_other(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If each side kept the newest one that it sees, both connections would be lost."""
+    """If each side kept the connection that it saw last, they could each close a different one, and lose both."""
 
     async def main() -> None:
         both = members()
@@ -150,7 +150,7 @@ def test_the_connection_of_the_higher_numbered_node_stays_when_two_nodes_dial_ea
 
 @pytest.mark.sources
 @pytest.mark.parametrize("lead_iterations", [0, 2, 5, 10, 1_000])
-def test_a_delayed_attempt_closes_no_connection_that_is_in_use(
+def test_a_delayed_connection_attempt_closes_no_connection_that_is_in_use(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch, lead_iterations: int
 ) -> None:
     """While a link is cut, both sides dial. When it heals, their attempts succeed one after the other."""

@@ -89,7 +89,7 @@ def test_an_older_tls_version_is_refused(run: Callable[[Any], None]) -> None:
 def test_silent_connections_are_dropped_to_admit_newer_ones(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The limit applies before anything is encrypted."""
+    """The limit on connections also covers those that have not finished the TLS handshake."""
     monkeypatch.setattr("quorate.adapters.transport.listener.TLS_HANDSHAKES_MAX", 3)
 
     async def main() -> None:
@@ -120,7 +120,7 @@ def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) ->
             await high.until_connected(1)
             for message in sent:
                 assert high.transport.send(1, message)
-                await asyncio.sleep(0)  # This message is large enough to need its own frame.
+                await asyncio.sleep(0)  # Let the loop run, so that each message goes into its own frame.
             await low.until(lambda: len(low.handler.messages) == len(sent))
             assert [message for _, message in low.handler.messages] == sent
 

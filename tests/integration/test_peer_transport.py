@@ -135,7 +135,7 @@ def test_nagles_algorithm_is_off_at_both_ends(run: Callable[[Any], None], monkey
 
 
 class Script:
-    """Loses odd ids and holds id 100 back."""
+    """Faults that drop the messages with odd ids, and delay the message with id 100."""
 
     def delay_ms(self, member: int, message: PeerMessage) -> float | None:
         assert isinstance(message, WriteReply)

@@ -144,7 +144,7 @@ def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tup
 def test_a_plan_survives_the_death_of_its_proposer_or_of_a_data_source(
     joining: tuple[Cluster, Newcomer, Writer], victim: int
 ) -> None:
-    """n1 is the node that the command was given to, n2 one of the sources."""
+    """n1 received the `join` command, and n2 is one of the nodes that send data to the newcomer."""
     cluster, node, writer = joining
     begin_stalled_join(cluster, node, 3)
     node.process.cont()

@@ -61,11 +61,11 @@ def test_each_test_starts_empty_under_xdist(tmp_path):
     assert "8 passed in" in run_pytest(tmp_path, APPLICATION, "-p", "xdist", "-n", "2")
 
 
-def test_options_choose_the_cluster_and_a_failure_shows_its_log(tmp_path):
+def test_plugin_options_configure_the_cluster_and_a_failed_test_shows_its_log(tmp_path):
     output = run_pytest(tmp_path, OPTIONS)
     assert "1 failed, 1 passed, 1 error in" in output
     assert "connected with n2" in output and "nodes and as_redis" in output
 
 
-def test_other_test_runs_do_not_import_quorate(tmp_path):
+def test_pytest_runs_that_use_no_cluster_do_not_import_quorate(tmp_path):
     assert "1 passed in" in run_pytest(tmp_path, "import sys\ndef test_it():\n    assert 'quorate' not in sys.modules")

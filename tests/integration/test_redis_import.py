@@ -219,7 +219,7 @@ def test_imported_data_stays_if_redis_restarts_empty(
 def test_importing_from_a_nearly_full_redis_cache_evicts_no_key(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
-    """Redis counts unread replies as used memory. Each type here has more bytes than are free."""
+    """Redis counts unread replies as used memory, and the data of each type here exceeds its free memory."""
     (redis, port), values = start_redis("--maxmemory-policy", "allkeys-lru"), [b"%02d" % n * 50_000 for n in range(25)]
     for number, value in enumerate(values):
         redis.set(f"cache:{number}", value)
@@ -254,7 +254,7 @@ def test_an_imported_key_stays_after_redis_evicts_the_original(
     assert "evicted" in error
 
 
-def test_no_database_is_left_out_silently(
+def test_an_import_skips_no_redis_database_without_reporting_it(
     start_redis: StartRedis, run_import: Import, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     redis, port = start_redis()

@@ -126,7 +126,7 @@ def test_all_workers_reload_the_config_file(tmp_path: Path) -> None:
 
 
 def test_a_node_stops_cleanly_when_its_terminal_is_closed(tmp_path: Path) -> None:
-    """The terminal sends the same signal."""
+    """Closing a terminal sends SIGHUP, which otherwise means "reload"."""
     node = ConfiguredNode(tmp_path)
     terminal, end = pty.openpty()
     takes_it = (

@@ -26,7 +26,7 @@ def status_of(address: str, method: str, path: str, body: bytes | None = None) -
 
 
 def is_refused(write: Callable[[], object]) -> bool:
-    """False if an attempt timed out, as the last one does after 50 ms: then the client cannot know the outcome."""
+    """Run a write that must fail. True if it was refused, False if an attempt timed out and its outcome is unknown."""
     with pytest.raises((quorate.Unavailable, quorate.OutcomeUnknown)) as caught:
         write()
     assert caught.type is not quorate.OutcomeUnknown or "no answer within" in str(caught.value)

@@ -28,7 +28,7 @@ def connect(cluster: Cluster, node: int) -> redis.Redis:
 
 
 class Clients:
-    """Append unique tokens to some keys, and exchange them with others."""
+    """Clients that APPEND each unique token to a log key, and swap it into a slot key with GETSET."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster

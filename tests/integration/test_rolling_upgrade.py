@@ -50,7 +50,7 @@ def wire_versions(cluster: Cluster) -> dict[str, int]:
     return {member["name"]: member["wire_version"] for member in json.loads(done.stdout)["members"]}
 
 
-def test_a_rolling_upgrade_upgrades_the_nodes_one_at_a_time(make_cluster: MakeCluster) -> None:
+def test_a_cluster_can_be_upgraded_to_the_next_version_one_node_at_a_time(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3, "rocksdb")
     upgraded: list[NodeProcess] = []
     try:

@@ -70,7 +70,8 @@ class Trial:
         self.victim = 0
         """The node that clients do not use now."""
         self.event = ""
-        """Empty while requests may fail: a write that is forwarded into a link as it breaks has an unknown outcome."""
+        """The event in progress. Empty while errors are allowed: a write forwarded over a breaking link may time
+        out."""
         self.ended = asyncio.Queue[None]()
         self.counts = Counter[str]()
         self.errors: list[str] = []

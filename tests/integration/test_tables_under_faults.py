@@ -77,7 +77,7 @@ class Nodes:
 
 
 class HttpLink:
-    """An `sdk.Link`."""
+    """An `sdk.Link` that sends signed HTTP requests to real nodes."""
 
     def __init__(self, http: aiohttp.ClientSession, members: list[Member], key: Document) -> None:
         self._http = http
@@ -179,7 +179,7 @@ async def story(nodes: Nodes, link: HttpLink, table: Table) -> None:
     await insist(ledger.audit, rng)
 
 
-def test_sums_indexes_streams_and_feeds_stay_correct(nodes: Nodes) -> None:
+def test_table_totals_indexes_streams_and_feeds_stay_correct_under_faults(nodes: Nodes) -> None:
     table = Table(lambda: time.monotonic_ns() // 1000)
 
     async def main() -> None:

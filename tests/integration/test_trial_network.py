@@ -79,7 +79,7 @@ async def ask(net: Namespaces, source: int, target: int, patience_s: float = 5.0
 
 
 def with_network(check: Callable[[Namespaces], Coroutine[Any, Any, None]]) -> None:
-    """Run `check` on a network of three."""
+    """Run `check` on a network of three nodes."""
 
     async def run() -> None:
         with namespaces(3) as net:
@@ -161,7 +161,8 @@ def test_regions_have_latency_between_them_and_one_can_be_cut_off() -> None:
 
 def test_the_network_is_cleaned_up_afterwards() -> None:
     def ours() -> set[str]:
-        """Whole names only: the digits of the process id also occur in other numbers and in other tests' names."""
+        """List this process's namespaces and links. Match whole names, because its id may occur inside other
+        numbers."""
         listed = command("ip", "netns", "list") + command("ip", "link", "show")
         return set(re.findall(rf"\b(?:quorate-|q[a-z]){os.getpid()}\b[-\w]*", listed))
 

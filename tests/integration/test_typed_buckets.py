@@ -108,7 +108,7 @@ def test_get_and_update_merge_siblings(with_each_client):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_update_keeps_the_fields_of_a_newer_application(with_each_client, kind):
+def test_update_keeps_unknown_fields_that_a_newer_application_version_wrote(with_each_client, kind):
     def add_item(order):
         order.items.add("b")
         return order

@@ -193,7 +193,7 @@ def test_each_node_of_quorate_up_is_a_host_with_its_own_workers(up: Callable[...
     assert get(nodes["n3.2"], "later") == b"too"
 
 
-def test_a_one_host_cluster_keeps_one_copy_or_several_on_different_workers_if_asked(
+def test_a_single_host_keeps_one_copy_by_default_and_puts_extra_copies_on_different_workers(
     up: Callable[..., UpProcess],
 ) -> None:
     port = free_base_port()

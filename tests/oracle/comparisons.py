@@ -90,7 +90,7 @@ def _within(redis: Any, quorate: Any, most: int) -> bool:
 
 
 def same_scan_result(redis: Any, quorate: Any) -> bool:
-    """[cursor, elements], of a scan that is complete in one reply."""
+    """Compare two [cursor, elements] replies of a scan that finishes in one call."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return redis[0] == quorate[0] and in_any_order(redis[1], quorate[1])
     return equal(redis, quorate)

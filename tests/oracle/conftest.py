@@ -20,8 +20,8 @@ def redis(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReque
 
 @pytest.fixture
 def connect(redis: RedisProcess, request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """Closes the connection to Redis when the next one is made. With the parameter "none", there are no conflicts.
-    With "as_redis", pipelines also run in batches at the leader."""
+    """Yield a function that connects to both servers, and closes the previous Redis connection. The parameter "none"
+    selects `conflicts=none` buckets, and "as_redis" also runs pipelines in batches at the leader."""
     opened: list[RedisSide] = []
     kind = getattr(request, "param", "")
 

@@ -12,7 +12,7 @@ class Difference:
     refused: str = ""
     """Lines as in `families/`: commands that Quorate refuses, which change nothing."""
     conditional: bool = False
-    """They are refused only in always-writable buckets."""
+    """True if the commands are refused only in always-writable buckets."""
 
 
 DIFFERENCES = [

@@ -1,4 +1,4 @@
-"""Random sequences of commands, where two servers differ on them, and the shortest sequence that shows it."""
+"""Generates random command sequences, finds where the two servers differ, and shrinks the sequence that shows it."""
 
 from __future__ import annotations
 

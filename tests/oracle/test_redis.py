@@ -38,7 +38,7 @@ NEW_SEED = int(os.environ.get("ORACLE_SEED", seed_of_the_sources()))
 def test_random_commands_get_the_replies_of_redis(
     connect: Connect, conflicts: str, seed: int, commands: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level("WARNING", "quorate.audit")  # It has a line for each FLUSHALL.
+    caplog.set_level("WARNING", "quorate.audit")  # The audit log would get a line for each FLUSHALL.
     random = Random(seed)
     known, refused = (LINES, REFUSED) if conflicts == "siblings" else ([*LINES, *CONDITIONAL], REFUSED_ALWAYS)
     for number in range(commands // COMMANDS_EACH):

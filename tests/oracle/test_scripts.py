@@ -194,7 +194,7 @@ def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
 def _fits(line: Line) -> bool:
     name = line.text.split()[0]
     if "blocking" in ALL_COMMANDS[name.encode()].flags:
-        return False  # Scripts may call them only since Redis 7.2.
+        return False  # Scripts may call blocking commands only since Redis 7.2.
     return ALL_COMMANDS[name.encode()].run is not None and COMPARED.get(name.encode(), equal) is equal
 
 

@@ -34,7 +34,7 @@ _ON_ALL_KEYS = (b"SCAN", b"KEYS", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
 
 
 def same_batch(redis: Any, quorate: Any) -> bool:
-    """Return the reply to EXEC."""
+    """Compare the two servers' replies to EXEC, element by element."""
     if not isinstance(redis, list) or not isinstance(quorate, list):
         return equal(redis, quorate)
     return len(redis) == len(quorate) and all(map(_same, redis, quorate))

@@ -9,5 +9,6 @@ from quorate.values.collections import reset_trees
 
 @pytest.fixture
 def marks_in_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No marks move into a tree, so a paged record equals an unpaged one. `test_mark_trees` covers the trees."""
+    """Keep reset markers in the record, so that a paged record equals an unpaged one. `test_reset_trees` covers
+    trees."""
     monkeypatch.setattr(reset_trees, "inline_resets_max", lambda fanout: 1_000_000)

@@ -51,7 +51,7 @@ class Reading:
 
 
 Expiry = tuple[Event, int, int]
-"""(event, how often its lifetime was changed, when it expires since then; 0: never)"""
+"""A TTL change: (the event that it applies to, its change count, the new expiry time or 0 for never)."""
 
 
 @dataclass(frozen=True)
@@ -103,7 +103,7 @@ class PureStore:
 
 
 ActorChoice = Callable[[PureStore, VersionVector], Actor]
-"""The rank of this change, which follows from what its writer has seen."""
+"""A rule that chooses the actor of a store's next event, given the version vector that the store has seen."""
 
 
 def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
@@ -120,19 +120,20 @@ def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
 
 
 def actor_without_epochs(store: PureStore, seen: VersionVector) -> Actor:
-    """Control: no epochs at all; the member is the actor."""
+    """A deliberately wrong rule: use the member as the actor, without epochs."""
     return make_actor(store.member, 0)
 
 
 def epoch_per_key(store: PureStore, seen: VersionVector) -> Actor:
-    """Control: a new epoch only if there is no record; else the latest of this member's actors in the record."""
+    """A deliberately wrong rule: start a new epoch only if there is no record, else reuse this member's latest
+    actor."""
     clock = store.disk.record.clock if store.disk.record is not None else {}
     own = [actor for actor in clock if make_actor(store.member, 0) <= actor < make_actor(store.member + 1, 0)]
     return max(own) if own else store.mint()
 
 
 def floor_never_raised(store: PureStore, seen: VersionVector) -> Actor:
-    """Control: markers are trusted whatever happened to the disk."""
+    """A deliberately wrong rule: trust epoch markers even after the disk has lost writes."""
     disk = store.disk
     if disk.record is not None and may_reuse_marker(disk.marker, 0, store.member):
         return reusable_actor(disk.marker, disk.record, seen) or store.mint()
@@ -172,7 +173,7 @@ class PureReplicas:
         read = source.disk
         if read.record is None:
             return
-        # A change counts at least as much as its expiry, so the longer of two concurrent lifetimes wins.
+        # A change's count is at least its scaled expiry time, so the longer of two concurrent TTLs wins.
         least = (expiry_ms or NEVER_MS) * COUNTS_PER_MS
         changed = change_expiry(read.record, expiry_ms, BIRTH_MS, bucket_has_ttl=False)
         changes = {

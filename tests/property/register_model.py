@@ -37,10 +37,10 @@ def _legal(order: Sequence[Operation]) -> bool:
 def atomic_history(
     rng: random.Random, length: int, *, kinds: Sequence[Kind] = (READ, WRITE), spread_us: int = 20, values: int = 0
 ) -> list[Operation]:
-    """What clients of one atomic register see who are far away from it: each operation takes effect at a moment of its
-    own, somewhere between its invocation and its completion. Some outcomes stay unknown, whether or not it happened.
+    """Generate the history that clients of an atomic register see. Each operation takes effect at a distinct moment
+    between its invocation and its completion. Some outcomes stay unknown, whether or not they took effect.
 
-    `values`: how many different ones are written; 0: each write has its own.
+    `values` is the number of different values to write. With 0, each write has its own value.
     """
     value: Value = None
     operations = []

@@ -229,7 +229,7 @@ class Node:
         """Continue with the operator's commands."""
         done = applied(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
-        # Two voters, one of them wiped, are a lost majority. So no member leaves before another has joined.
+        # With only two voters, one wipe would lose the majority. So a member leaves only if three voters remain.
         possible = [command for command in self.commands if command[0] != "leave" or len(self.chain.ring.voters) > 3]
         if possible and not self.busy:
             self.propose(planned(self.chain.ring, possible[0]))
@@ -324,7 +324,7 @@ class Network:
             node.receive(sender, message)
 
     def hand_over(self, node: Node) -> None:
-        """The operator turns to another node."""
+        """Pass the node's pending commands to another node, as an operator would."""
         commands, node.commands = node.commands, []
         others = [number for number in sorted(self.nodes) if number != node.number]
         self.nodes[self.random.choice(others)].commands += commands
@@ -340,7 +340,7 @@ class Network:
         states = [msgspec.msgpack.decode(other.disk, type=LedgerState) for other in self.nodes.values()]
         unsure = (Memory.LOST, Memory.ABSTAINING, Memory.FOUNDING)
         if any(state.memory in unsure or len(state.ring.voters) < 3 for state in states):
-            return  # more than one voter without a memory is a lost majority
+            return  # Another wipe now could lose the majority.
         if node.up:
             node.crash()
         rings = [state.ring for state in states]

@@ -69,7 +69,7 @@ class Event:
     """The key's expiry after this write, as its replica saw it."""
     sets_expiry: bool = False
     spares: frozenset[Event] = frozenset()
-    """For a pop: the increments that it has not returned. It may leave them if they have only expired."""
+    """For a pop: the increments that it did not return. It need not remove those that had merely expired."""
 
 
 Known = frozenset[Event]
@@ -105,7 +105,7 @@ class Replica:
         return write.changed
 
     def put(self, now_ms: int, seen: Context, kind: int) -> None:
-        """Return the record that a coordinator writes for a put of 0, or a delete, with a context."""
+        """Update the record as a coordinator does for a put of 0, or a delete, with the context `seen`."""
         self.actor += 1
         time = max(self.time(now_ms), seen.time + 1)
         new = update(self.record, seen, self.actor, time, b"0", "", kind, 0, 0)
@@ -259,7 +259,7 @@ def is_a_line(known: Known) -> bool:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("linear", [False, True])
-def test_one_replica_keeps_values_and_lifetimes_as_a_dictionary_would(seed: int, linear: bool) -> None:
+def test_a_single_replica_keeps_the_same_values_and_ttls_as_a_dictionary(seed: int, linear: bool) -> None:
     rng = random.Random(seed)
     for _ in range(HISTORIES):
         replica, names = (
@@ -383,7 +383,8 @@ def test_old_reset_markers_stay_while_readers_need_them() -> None:
 
 
 def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
-    """Two replicas of a hash whose marks would not fit, and its fields. The first has increased each to 50."""
+    """Return two replicas of a hash that is too large for all its reset markers, and its fields, each incremented to
+    50."""
     there, here = Replica(1, Rules()), Replica(2, Rules())
     fields = [HASH + b"%d" % number + b"." * 9_000 for number in range(ELEMENTS_BYTES_MAX // 9_060)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
@@ -458,7 +459,7 @@ def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_
     assert totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
-def test_increments_with_a_bucket_ttl_from_the_second_release_last_as_long_as_their_string() -> None:
+def test_increments_in_the_second_releases_format_expire_only_with_their_string() -> None:
     time = 1_000 << 16
     elements = tuple(
         Element(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))

@@ -48,9 +48,9 @@ class RecoveryModel:
         self.incarnation: dict[int, set[RingId]] = {number: set() for number in numbers}
         """For each member, the rings that it adopted in its present incarnation."""
         self.kept: dict[Memory, int] = dict.fromkeys(Memory, 0)
-        """How many members came to a forced ring with which memory."""
+        """The number of members that reached a forced ring, by the state of their memory."""
         self.told = 0
-        """How many of those members learned of several forces at once, and have a vote."""
+        """How many of those members may vote although they learned of several forced rings at once."""
 
     def pick(self) -> int:
         return self.random.choice(list(self.chains))
@@ -162,7 +162,7 @@ def done(held: HeldReply[Any]) -> Any:
 
 
 def explore(runs: int = RUNS) -> tuple[dict[Memory, int], int]:
-    """(memory → how many came to a forced ring with it, how many with a vote to more than one force at once)."""
+    """Run many seeds, and return the totals of `RecoveryModel.kept` and `RecoveryModel.told`."""
     kept, told = dict.fromkeys(Memory, 0), 0
     for seed in range(runs):
         world = RecoveryModel(seed)

@@ -27,7 +27,7 @@ from tests.sampling import examples
 from tests.unit.gossip_cluster import RING, GossipCluster, facts, members, node, uuid
 
 EVERYONE = members(1, 2, 3, 17)
-"""17 is in the group of 1."""
+"""Member 17 is included because gossip puts it into the same group as member 1."""
 
 states = st.builds(
     lambda number, generation, sequence, software: MemberState(

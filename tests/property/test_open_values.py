@@ -77,14 +77,15 @@ def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
         request = request_of(kind, *step, now_ms)
         fast, general = register(record, pages, now_ms, ttl_ms), register(record, pages, now_ms, ttl_ms)
         result = fast.apply(request)
-        pages.incremental = IncrementalWrite(None, (), (0, 0, 0), True)  # It fits no write, but stops the fast path.
+        # This placeholder matches no write, but its presence turns the fast path off.
+        pages.incremental = IncrementalWrite(None, (), (0, 0, 0), True)
         assert (result, fast.record, fast.dot) == (general.apply(request), general.record, general.dot)
         record, pages.incremental = fast.record, None
 
 
 @examples(40)
 @given(kinds, steps)
-def test_collected_changes_read_like_single_writes(kind, steps):
+def test_a_value_changed_in_memory_reads_like_a_record_written_one_change_at_a_time(kind, steps):
     pages = PageSet()
     single = register(None, pages, 1_000, 0)
     opened = single.opened(kind)

@@ -102,7 +102,7 @@ def test_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, t
 
 
 @pytest.mark.parametrize("fanout", [2, 6])
-def test_several_edits_before_a_commit_store_all_pages_of_the_kept_trees(fanout: int):
+def test_a_commit_after_several_edits_stores_every_new_page_that_its_trees_need(fanout: int):
     rng, first = random.Random(fanout), PageSet()
     keys = [b"%02d" % number for number in range(60)]
     root = tree.edited(first, tree.EMPTY, {key: row(key, b"") for key in keys}, fanout)
@@ -110,7 +110,7 @@ def test_several_edits_before_a_commit_store_all_pages_of_the_kept_trees(fanout:
     encoded = {page: first.made[page].encoded for page in stored}
     for _ in range(150):
         pages, roots = PageSet(b"", stored.get, encoded.get), [root]
-        for _ in range(rng.randrange(1, 8)):  # Few keys and values, so that pages come back.
+        for _ in range(rng.randrange(1, 8)):  # Use few keys and values, so that edits recreate earlier pages.
             edits = {key: rng.choice([None, row(key, b""), row(key, b"v")]) for key in rng.sample(keys[::5], 2)}
             roots.append(tree.edited(pages, rng.choice(roots[-2:]), edits, fanout))
         root, shown = roots[-1], rng.choice(roots)
@@ -152,7 +152,8 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
     found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
     is_paged = layout.is_paged(paged)
     assert (found.context, found.siblings, found.own_expiry_ms) == (
-        replace(expected.context, marks=found.context.marks) if is_paged else expected.context,  # Pages give no totals.
+        # Marks differ if paged.
+        replace(expected.context, marks=found.context.marks) if is_paged else expected.context,
         expected.siblings,
         expected.own_expiry_ms,
     )
@@ -229,7 +230,7 @@ def test_paged_collections_write_and_merge_like_inline_collections(history: list
 
 @examples(10)
 @given(st.lists(st.tuples(replicas, writes), min_size=2, max_size=8), st.integers(1, 8))
-def test_an_incrementally_updated_selection_equals_a_new_one(history: list[tuple], time_ms: int):
+def test_elements_selected_incrementally_equal_those_selected_from_scratch(history: list[tuple], time_ms: int):
     time = time_ms << LOGICAL_BITS
     for selection in (Selection(time), Selection(before=time), Selection(sums_beside=make_actor(1, 1))):
         pages, record, source = PageSet(), Record({}, []), None
@@ -250,7 +251,8 @@ def test_a_prepared_page_merge_includes_a_write_that_arrived_meanwhile(first: tu
     incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
     list(precomputing(pages, base, incremental, rules, FANOUT))
     if (result := incremental.result) is not None:
-        assert not adapts(pages, incremental, written(pages, base, long, 1, 2, rules), rules, FANOUT)  # It has the dot.
+        # The same dot is taken.
+        assert not adapts(pages, incremental, written(pages, base, long, 1, 2, rules), rules, FANOUT)
         current = written(pages, base, other, 2, 2, rules)
         if adapts(pages, incremental, current, rules, FANOUT):
             assert incremental.builds_on(current) and incremental.result == synced(pages, current, result)
@@ -258,7 +260,7 @@ def test_a_prepared_page_merge_includes_a_write_that_arrived_meanwhile(first: tu
 
 @pytest.mark.parametrize(("apart_since_ms", "generations"), [(1, 9), (0, 6)])
 def test_paged_and_inline_collections_retain_the_same_expired_elements(apart_since_ms: int, generations: int):
-    """Those of the last ten seconds stay, and during a partition also the oldest."""
+    """Elements that expired in the last ten seconds stay. During a partition, the oldest expired ones stay too."""
     pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
     rules = Rules(1_000, apart_since_ms=apart_since_ms)
     for number in range(1, 16):

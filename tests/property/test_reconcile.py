@@ -31,7 +31,7 @@ def test_a_comparison_transfers_exactly_the_differing_records(
 
 @examples(30)
 @given(one=holdings, other=holdings, cuts=st.lists(st.sampled_from(KEYS)))
-def test_any_split_into_key_ranges_brings_both_replicas_to_the_union(
+def test_replicas_converge_however_the_comparison_is_split_into_key_ranges(
     one: dict[bytes, int], other: dict[bytes, int], cuts: list[bytes]
 ) -> None:
     """The merged record is modelled by the larger digest. After all ranges, both replicas hold the same."""

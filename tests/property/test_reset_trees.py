@@ -64,7 +64,7 @@ def shown(pages: PageSet, record: Record, now_ms: int) -> object:
 
 
 class Copies:
-    """Three replicas in each form."""
+    """Three replicas of a key, each kept twice: with its reset markers in the record, and in trees."""
 
     def __init__(self) -> None:
         self.pages, self.now_ms, self._ticks = PageSet(), 1_000_000, count()

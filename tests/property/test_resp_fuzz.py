@@ -91,7 +91,7 @@ def plain_parse(data: bytes) -> Outcome:
 
 @examples(100)
 @given(streams, st.lists(st.integers(0, 5000), max_size=8))
-def test_splitting_the_input_changes_nothing_and_the_reference_parser_agrees(data: bytes, cuts: list[int]) -> None:
+def test_the_parser_agrees_with_the_reference_parser_however_the_input_is_split(data: bytes, cuts: list[int]) -> None:
     whole = parse([data])
     assert parse(cut(data, cuts)) == whole
     assert parse([data[at : at + 1] for at in range(len(data))]) == whole

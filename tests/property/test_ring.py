@@ -154,7 +154,7 @@ def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
 
 
 def test_members_of_an_uneven_zone_share_its_load_evenly() -> None:
-    """3, 2 and 2 members in three zones, one replica in each: a zone's load is given, and its members share it."""
+    """Three zones have 3, 2 and 2 members. Each zone holds one replica of everything, which its members share."""
     members = [make_member(number, number, number % 3, 1) for number in range(1, 8)]
     least, most = load_range(create_ring(CLUSTER, members, 1024).owners, members)
     assert least >= 0.9 * (7 / 3 / 3)

@@ -115,7 +115,7 @@ def explore(lasting: bool = True) -> tuple[int, set[rc.RingValue | None]]:
 
 
 @pytest.mark.extended
-def test_three_voters_and_two_proposers_in_every_order_decide_one_value() -> None:
+def test_three_voters_and_two_proposers_decide_one_value_in_every_message_order() -> None:
     worlds, decided = explore()
     assert decided == set(VALUES.values()), "either may win"
     assert worlds > 1_000
@@ -245,7 +245,7 @@ PLANTED: Final = [
 
 
 @pytest.mark.parametrize(("plant", "spoil", "seeds"), PLANTED)
-def test_planted_bugs_are_caught(
+def test_random_fault_schedules_catch_the_planted_consensus_bugs(
     monkeypatch: Monkey, plant: Callable[[Monkey], None], spoil: Callable[[Network], None], seeds: int
 ) -> None:
     plant(monkeypatch)

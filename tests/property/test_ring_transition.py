@@ -105,7 +105,7 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
     ],
     ids=planted,
 )
-def test_each_planted_bug_is_found(mistakes: PlantedBugs) -> None:
+def test_the_exhaustive_search_finds_each_planted_bug_in_ring_transitions(mistakes: PlantedBugs) -> None:
     """Every part of the rule is needed, down to the last confirmation and the last source."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
@@ -162,14 +162,14 @@ def test_a_plan_waits_for_a_needed_dead_member_unless_it_is_declared_stopped() -
     assert explore(goes_on, (1,), STATES_MAX) == ("", 3)
 
 
-# The rules against their definitions.
+# The transition rules agree with their definitions.
 
 
 @examples(150)
 @given(st.data())
 def test_the_check_for_advancing_a_plan_matches_its_definition(data: st.DataObject) -> None:
-    """READ_OLD waits while W nodes of the side before could acknowledge by the older ring, READ_NEW while R could
-    answer by it."""
+    """READ_OLD must wait while W old replicas could acknowledge a write under the older ring. READ_NEW must wait while
+    R of them could answer a read under it."""
     n = data.draw(st.integers(1, 4))
     quorum = Quorum(n, data.draw(st.integers(1, n)), data.draw(st.integers(1, n)))
     before = tuple(data.draw(st.lists(st.integers(1, 6), min_size=n, max_size=n, unique=True)))
@@ -240,7 +240,7 @@ def test_the_joint_quorum_count_equals_a_brute_force_count(data: st.DataObject) 
     borrowed = [sum(home in side for home in gone) for side in sides]
 
     def counted(acknowledged: Callable[[int], bool]) -> list[int]:
-        """For each side: copies that are its own, and as many others as it may borrow."""
+        """Count each side's acknowledgements: those for its own replicas, plus as many others as it may borrow."""
         found = []
         for side, most in zip(sides, borrowed, strict=True):
             own = sum(acknowledged(node) and home in side for node, home in asked.items())
@@ -267,7 +267,7 @@ def test_the_joint_quorum_count_equals_a_brute_force_count(data: st.DataObject) 
     assert sorted(tally.missing()) == sorted(node for node in asked if not heard.get(node, False))
 
 
-# Real rings: plans one after the other, every stage.
+# Consecutive plans on real rings, checked at every stage.
 
 
 def newcomer(ring: StagedRing, host: int, weight: int, place: int = 1) -> Member:

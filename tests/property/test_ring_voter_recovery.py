@@ -157,9 +157,10 @@ def check(world: ModelState) -> set[rc.RingValue]:
 
 
 def explore() -> tuple[int, set[Memory], set[rc.RingValue]]:
-    """(number of worlds, memories that 3 came to have after its loss, rings decided with its new vote).
+    """Return the number of states, the memory states of voter 3 after its wipe, and the rings decided with its new
+    vote.
 
-    Raises `AssertionError` if two rings are decided in one world.
+    Raises `AssertionError` if two rings are decided in one state.
     """
     first = initial_state()
     seen = {first.key()}
@@ -182,7 +183,7 @@ def explore() -> tuple[int, set[Memory], set[rc.RingValue]]:
 
 
 @pytest.mark.slow
-def test_a_voter_that_is_wiped_at_any_moment_decides_no_second_ring() -> None:
+def test_wiping_a_voter_at_any_moment_never_lets_two_rings_be_decided() -> None:
     worlds, memories, outcomes = explore()
     assert worlds > 10_000
     assert memories == {Memory.LOST, Memory.ABSTAINING, Memory.RECOVERED}

@@ -74,14 +74,14 @@ def test_overlapping_quorums_are_never_stale_and_larger_ones_are_never_staler(
         assert w == 1 or lag <= found[w - 2][r - 1]
 
 
-# --- many of them ---
+# --- many trials ---
 
 
 def exact_shares(
     commits: Sequence[float], latencies: Sequence[tuple[Sequence[float], ...]]
 ) -> dict[tuple[int, int], list[float]]:
-    """The true share of fresh reads elsewhere, by every way that it can go. `latencies`: of each other replica, the
-    values of (write away, write back, read away), equally likely each."""
+    """Compute the exact share of fresh reads at other nodes, by trying every combination of delays. For each other
+    replica, `latencies` has the equally likely delays of a write, of its reply, and of a read request."""
     n = len(latencies) + 1
     pairs = [(r, w) for r in range(1, n + 1) for w in range(1, n + 1)]
     seen = {pair: [0] * len(TIMES_MS) for pair in pairs}
@@ -93,7 +93,7 @@ def exact_shares(
     ):
         answered = sorted([commit, *(away + back for away, back in zip(aways, backs, strict=True))])
         for reader, asked in readings(n):
-            # From the reader to the writer it takes as long as between these two is measured.
+            # A read request to the writer takes as long as one from the writer to this reader.
             choices = [latencies[reader if replica < 0 else replica][2] for replica in asked]
             for reads in itertools.product(*choices):
                 ways += 1
@@ -152,7 +152,7 @@ def test_the_estimate_matches_the_closed_form_for_two_replicas_with_exponential_
 
 
 def test_identical_replicas_get_identical_estimates() -> None:
-    """Every message takes 3 ms: the write is visible at 3, answered at 0 (w = 1) or 6; a question arrives 3 later."""
+    """Every message takes 3 ms, so a write is visible everywhere at 3 ms, and acknowledged at 0 ms (w = 1) or 6 ms."""
     three = one_of(3.0)
     trials = Trials(one_of(0.0), [[Link(three, three, three, three)] * 4], random.Random(3).random)
     trials.run(50)
@@ -184,7 +184,7 @@ def test_the_fresh_read_probability_never_falls_as_time_r_or_w_grows(n: int, see
             assert shares == [1.0] * len(TIMES_MS)
 
 
-# --- what was measured ---
+# --- measured latencies ---
 
 
 @given(st.floats(0, 70_000))
@@ -210,7 +210,7 @@ def test_a_sampled_delay_is_the_quantile_of_the_samples_within_its_histogram_buc
 
 @given(st.lists(st.tuples(st.floats(0.0, 50), st.floats(0.0, 50)), min_size=1, max_size=50))
 def test_both_one_way_delays_add_up_to_the_round_trip(delays: list[tuple[float, float]]) -> None:
-    """Delays beyond a millisecond each way: what is measured are round trips, and ages of replies."""
+    """Each direction takes 1 ms plus its delay. The node measures only the round trip and the age of the reply."""
     book = OneWayLatencies(0.0)
     for out, back in [(0.0, 0.0), *delays]:
         book.observe(2, False, 2.0 + out + back, back, 1.0)

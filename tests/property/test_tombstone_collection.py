@@ -117,7 +117,7 @@ def test_an_expiry_from_a_slow_clock_does_not_backdate_a_value() -> None:
 @examples(30)
 @given(records=replicated(), horizon_ms=st.integers(0, 16))
 def test_every_collected_write_is_earlier_than_the_collection_timestamp(records: list[Record], horizon_ms: int) -> None:
-    """A restored store may keep a copy with any later event, because that cannot have been collected since."""
+    """So a restored store may keep any record with a later event, because that record cannot have been collected."""
     for record in records:
         if after_collection(record, horizon_ms) is None:
             older = [one for one in records if all(record.clock.get(actor, 0) >= n for actor, n in one.clock.items())]
@@ -204,7 +204,7 @@ class CollectionModel:
         return all(store.disk.record == record for store in asked) and not (self.fallbacks_asked and self.hints)
 
     def _collect(self, choice: int) -> None:
-        """Repeat the oldest proof that is due. One random replica then learns of it, and another may the next time."""
+        """Recheck the oldest confirmed tombstone that is due, and collect it at one random replica for each call."""
         for proof in self.proofs[:]:
             due_ms, _, record, left = proof
             if due_ms <= self.now_ms and not left:

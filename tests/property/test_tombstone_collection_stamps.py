@@ -21,7 +21,7 @@ skew_ms = st.sampled_from((0, 0, 5, -7, 1_000_000))
 
 
 class Proof:
-    """One proof, and how far it came."""
+    """One attempt to collect tombstones in some partitions, and the members that have confirmed it."""
 
     def __init__(self, partitions: frozenset[int], stamp: int) -> None:
         self.partitions = partitions
@@ -59,7 +59,7 @@ class Stores(RuleBasedStateMachine):
 
     @rule(number=member, which=latest)
     def confirm(self, number: int, which: int) -> None:
-        """Questions arrive late, in any order, or never."""
+        """Deliver a collection's first request to a member. Requests arrive late, in any order, or never."""
         for proof in self.proofs[-1 - which :][:1]:
             store = self.stores[number]
             if store.may_confirm(proof.partitions, proof.stamp):
@@ -69,7 +69,8 @@ class Stores(RuleBasedStateMachine):
 
     @rule(which=latest, reached=reached)
     def collect(self, which: int, reached: set[int]) -> None:
-        """The second question reaches some members. Something is removed only if all of them have noted it."""
+        """Send a collection's second request to the members in `reached`. Tombstones are removed only if it reaches
+        all."""
         for number in MEMBERS:
             self.confirm(number, which)
         for proof in self.proofs[-1 - which :][:1]:
@@ -83,8 +84,8 @@ class Stores(RuleBasedStateMachine):
 
     @rule(partitions=some, skew=skew_ms)
     def collect_alone(self, partitions: set[int], skew: int) -> None:
-        """The founder collects under a ring without the others, which must neither speak for them nor hide a
-        collection."""
+        """Let the founder collect under its oldest ring, in which it is alone. That must neither count as a
+        confirmation by the other members, nor hide a collection that the founder has missed."""
         self.now_ms += 1
         store = self.stores[FOUNDER]
         stamp = store.next_stamp(partitions, FOUNDER, max(1, self.now_ms + skew))

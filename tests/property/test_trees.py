@@ -171,7 +171,7 @@ class TreesMachine(RuleBasedStateMachine):
 
     @rule(table=tables, former=tables)
     def begin_a_plan(self, table: BucketTable, former: BucketTable) -> None:
-        """Buckets have two n each, and end with one of them or with something else."""
+        """Start a plan in which each bucket has an old and a new n. It may end with either, or with a third value."""
         ring = self.node.view.ring
         if ring.transition is None:
             self.learn(ClusterMetadata(begin(ring, "plan", Side(ring.members, ring.owners), []), table, former))

@@ -94,8 +94,8 @@ def ring_of(replicas: tuple[int, ...], version: int = 1) -> StagedRing:
 def ring_chain(
     *sets: tuple[int, ...], aborted: tuple[int, ...] = (), stopped: tuple[int, ...] = (), awaits: bool = False
 ) -> list[StagedRing]:
-    """The versions that lead from one set of replicas to the next; those plans are `aborted` whose index is given.
-    `awaits`: newcomers connect before the first stage of which the proof speaks."""
+    """Return the ring versions that lead through these sets of replicas. `aborted` has the indices of aborted plans.
+    With `awaits`, each plan begins with a stage in which its newcomers connect."""
     rings = [ring_of(sets[0])]
     for index, replicas in enumerate(sets[1:]):
         side = Side([member(number) for number in sorted(replicas)], [replicas[0]])
@@ -114,7 +114,7 @@ def ring_chain(
 
 
 def terms_of(rings: Sequence[StagedRing], quorums: Sequence[Quorum]) -> list[Quorum]:
-    """What holds at each version, if plan i leads from quorum i to the next one. The last one stays."""
+    """Return the quorum at each ring version. Plan i changes quorum i into quorum i + 1, and the last quorum stays."""
     found: list[Quorum] = []
     present, plans = quorums[0], 0
     for index, ring in enumerate(rings):
@@ -176,8 +176,8 @@ class Model:
         partition: int = 0,
         dead: int = 0,
     ) -> None:
-        """`quorum`: or one for each steady ring, if plans change it. `dead` took its part in writes of the first
-        version, and has not been heard of since."""
+        """`quorum` is one quorum, or one for each steady ring if plans change it. The node `dead` took part in writes
+        under the first version, and has not responded since."""
         self.rings = rings
         self.terms = terms_of(rings, [quorum] if isinstance(quorum, Quorum) else quorum)
         self.mistakes = mistakes

@@ -23,7 +23,7 @@ def installed_releases() -> None:
     ids=str,
 )
 def release(request: pytest.FixtureRequest) -> Release:
-    """The previous release has kept the surface of the earlier ones, so CI compares only that one."""
+    """Each release in turn. CI uses only the previous one, whose interfaces include those of all earlier releases."""
     return request.param
 
 

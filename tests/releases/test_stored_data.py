@@ -33,7 +33,7 @@ main()
 
 
 CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
-"""The previous release's nodes are the hardest to keep out, because they support the level of the migrated ones."""
+"""The case for CI. Its old nodes are the hardest to keep out, because they support the migrated nodes' level."""
 
 
 @pytest.mark.parametrize(
@@ -83,14 +83,15 @@ def test_data_of_each_release_opens_after_a_full_cluster_stop(nodes, origin):
 
 
 def check_start_is_refused(nodes, node):
-    """The other members still run the release."""
+    """Check that this version refuses to start, and changes no file, while the other members run the old release."""
     before = nodes.files(node)
     assert nodes.end_of(CURRENT, node) == 1
     assert UPGRADE_ADVICE in nodes.log(node) and nodes.files(node) == before
 
 
 def interrupt_migration(nodes, node, release):
-    """Kill each start before it replaces one more file than the last did. The first file bars the release."""
+    """Kill the migration after more and more file replacements. The old release must refuse to start after each
+    kill."""
     identity = nodes.data(node) / "identity.json"
     for renames in range(2, 20):
         arguments = [str(renames), "start", "--config", nodes.path / f"n{node}.toml"]
@@ -105,7 +106,7 @@ def interrupt_migration(nodes, node, release):
 
 
 def check_old_node_is_kept_out(nodes, node, release):
-    """n1 waits for a majority to complete its migration."""
+    """Check that n1 refuses a node of the old release, while n1 waits for a majority to complete its migration."""
     eventually("n1 answers", lambda: nodes.answers(1, "/healthz"))
     nodes.launch(release, node)
     refusal = "no TLS handshake" if release == FIRST else UPGRADE_ADVICE
@@ -120,7 +121,7 @@ def check_old_node_is_kept_out(nodes, node, release):
     ids=str,
 )
 def test_data_directories_exports_and_backups_of_each_release_open(nodes, origin):
-    """The node is killed, and so is its migration."""
+    """The old node is killed, and so are the first attempts to migrate its directory."""
     release = origin.release
 
     def begin_again():

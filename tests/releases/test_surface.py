@@ -33,7 +33,7 @@ PASSWORD = "a password for old programs"
 
 
 class Contradiction(NamedTuple):
-    """Facts of `release` that a later release has changed, so that they cannot both hold. The later one stands."""
+    """Facts of `release` that a later release has changed. This version can keep only one form, and keeps the later."""
 
     release: str
     facts: str

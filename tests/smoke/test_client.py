@@ -43,7 +43,7 @@ def test_a_key_can_be_absent_deleted_and_created_again(db: quorate.Client) -> No
     for value in (1, 2):
         bucket.put("k", value, context="")  # The empty context adds a sibling.
     assert len(bucket.get("k")) == 2
-    bucket.delete("k")  # A put without a context replaces all siblings.
+    bucket.delete("k")  # A delete without a context removes all siblings.
     deleted = bucket.get("k")
     assert not deleted
     bucket.put("k", 2, context=deleted.context)
@@ -74,7 +74,7 @@ def test_clients_list_keys_and_read_properties_and_documents(db: quorate.Client,
     single = db.bucket("single")
     answered = single.configure(n=1, r=1, w=1)
     assert (answered["n"], answered.get("becomes", {"n": 1})["n"]) in {(1, 1), (3, 1)}
-    # The answer comes after a second at the latest, and the change goes on. Each call may ask another node.
+    # `configure` returns within a second, even if the change is not finished. Each call may ask another node.
     eventually("n is 1", lambda: single.properties()["n"] == 1 and db.buckets().get("single", {}).get("n") == 1)
     with pytest.raises(CallerError, match="colour"):
         bucket.configure(colour="blue")

@@ -41,12 +41,12 @@ def test_a_retried_write_counts_once(shared_cluster: Cluster) -> None:
     assert ask(shared_cluster, 1, "GET", path + "?r=3").body == b"once"
 
 
-def test_the_largest_value_goes_through_every_node(shared_cluster: Cluster) -> None:
+def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_cluster: Cluster) -> None:
     value = bytes(range(256)) * (8 * MIB // 256)
     path = "/v1/buckets/large/keys/value?timeout_ms=30000"
 
     def decided(number: int, method: str, body: bytes | None = None) -> Reply:
-        """On a busy machine, such a large value can keep a node silent until its peers disconnect."""
+        """Raise `Unavailable` on 503 or 504, for a retry: on a busy machine, such a large value can stall a node."""
         reply = ask(shared_cluster, number, method, path, body)
         if reply.status in (503, 504):
             raise Unavailable(reply.json()["detail"])

@@ -49,7 +49,7 @@ def audit(event, arguments):
 
 
 def hide_from(owner, name, position=0):
-    """For functions that raise no audit event."""
+    """Make a function refuse the hidden paths. This is for functions that raise no audit event."""
     original = getattr(owner, name)
 
     def hiding(*arguments, **options):
@@ -60,7 +60,7 @@ def hide_from(owner, name, position=0):
 
 
 def set_priority(_which, who, _niceness):
-    """The id of a thread would name another process."""
+    """Fail the process: outside Linux, setpriority would take a thread's id for the id of another process."""
     sys.stderr.write(f"setpriority({who}) is only safe on Linux\n")
     os._exit(70)
 

@@ -67,7 +67,7 @@ def serving(*command: Any) -> Iterator[None]:
 
 
 def fill(port: int) -> None:
-    """Wait for the server, and give it the table."""
+    """Wait until the server answers, and create the test table on it."""
     for _ in range(600):
         with suppress(ConnectionError):
             send(port, "CreateTable", DEFINITION)
@@ -107,7 +107,8 @@ def is_documented(request: Any, reply: Any) -> bool:
 
 
 def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any]:
-    """Requests that make dynalite fail are left out."""
+    """Return the requests for which our reply matches neither dynalite's nor moto's. Skips those that dynalite fails
+    on."""
     found = []
     for port in (ours, *others):
         fill(port)

@@ -15,7 +15,7 @@ def setup(port):
 
 
 async def until_subscribed(port, channel):
-    """The layer does not wait for the replies to its subscriptions."""
+    """Wait until the channel has a subscriber, because the channel layer does not wait for the reply to SUBSCRIBE."""
     async with Redis(port=port) as client:
         while dict(await client.pubsub_numsub(channel))[channel.encode()] == 0:
             pass

@@ -57,7 +57,7 @@ def count_new_copies(cluster: MembershipCluster, key: bytes) -> int:
 
 
 class HeldPuts:
-    """A put of every key, each begun at one of its replicas, whose writes to the others are held."""
+    """Starts a put of every key at one of its replicas, and holds back the writes to the other replicas."""
 
     def __init__(self, cluster: MembershipCluster, turn: int) -> None:
         self.answers: dict[bytes, Any] = {}
@@ -365,7 +365,7 @@ def test_a_member_that_answers_cannot_be_declared_stopped(change: MembershipChan
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.wait_to_join(6)
-    cluster.kill(4)  # This one has, and the operator types the wrong name.
+    cluster.kill(4)  # n4 has stopped, but the operator names n3 by mistake.
     assert "still running" in cluster.plan(1, change)["warnings"][-1]
     refused = cluster.commit(1, change)
     assert isinstance(refused, Failure) and "n3 is running" in refused.message

@@ -70,7 +70,8 @@ def test_no_member_appears_twice_in_a_preference_list_that_wraps_around_the_ring
 
 
 def assert_joint_placed(ring: StagedRing) -> None:
-    """Check one stage: each side has N replicas on different nodes, and each node is a replica or a fallback, once."""
+    """Check that the old and the new placement each have N distinct replicas, and that every node appears exactly once
+    as a replica or a fallback."""
     placements = JointPlacements(ring)
     assert ring.transition is not None
     sides = (ring.transition.before, ring.transition.after)
@@ -119,7 +120,7 @@ def test_no_partition_has_two_replicas_on_one_node_in_any_stage_of_a_plan(member
 
 GROWN_KEYS = [b"k%d" % index for index in range(40)]
 LASTING = b"lasting"
-"""A bucket for which another property was set."""
+"""A bucket that has a `ttl` set, but keeps the default n, r and w."""
 
 
 def quorum(cluster: MembershipCluster, bucket: bytes = b"b") -> tuple[int, int, int]:
@@ -212,7 +213,7 @@ LOWERED_KEYS = [b"k%d" % index for index in range(60)]
 @pytest.mark.parametrize("n", [1, 2])
 @pytest.mark.parametrize("hours", [1, 2 * GRACE_HOURS])
 @pytest.mark.parametrize("absent", ["lost its disk", "was away"])
-def test_values_of_any_age_survive_a_lower_n(absent: str, hours: float, n: int) -> None:
+def test_values_of_any_age_survive_lowering_the_replica_count(absent: str, hours: float, n: int) -> None:
     cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=10_000, scrub_interval_ms=10_000), anti_entropy=True)
     if absent == "was away":
         cluster.kill(2)
@@ -313,7 +314,7 @@ def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> Membe
     return cluster
 
 
-def test_tombstones_that_a_founder_collected_alone_count_as_collected_for_later_members() -> None:
+def test_members_that_join_later_inherit_the_founders_tombstone_collection_times() -> None:
     cluster = MembershipCluster(1, anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)

@@ -32,7 +32,7 @@ CASES: list[tuple[str, str, str, Any]] = [
     ("ZADD @ 50 a", f"ZINCRBY @ 1 a; {AGAIN}; " * 2 + "ZINCRBY @ 1 a", "ZSCORE @ a", b"53"),
     ("PFADD @ a", f"PFADD @ b; {AGAIN}; PFADD @ c", "PFCOUNT @", 3),
     (f"SADD @ {MEMBERS}", f"SADD @ a; {AGAIN}; SADD @ b; {AGAIN}; SADD @ c", "SCARD @", 2_003),
-    # A generation also ends with its last element.
+    # Removing the last element ends the collection too, so the next SADD creates a new one.
     ("SADD @ a", "SADD @ b; SREM @ b; SADD @ c", "SMEMBERS @", [b"a", b"c"]),
     ("SET @ a", "SADD @ b; SREM @ b; SADD @ c; SREM @ c", "GET @", b"a"),
 ]
@@ -160,7 +160,7 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
 
 
 @pytest.mark.slow
-def test_a_member_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
+def test_a_node_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
     cluster = tagged_cluster()
     for number in range(2 * ALL_BOUNDARIES_MAX):
         cluster.call(cluster.first, on_numbered_key(0, generations(number, number + 1, 25)))
@@ -206,7 +206,7 @@ def test_an_edit_keeps_an_expired_string_only_if_its_ttl_was_extended(change: st
         assert cluster.call(EU, on_numbered_key(number, f"SET @ a; wait 1000; PEXPIRE @ 1000; wait 970; {change}")) == 1
         assert cluster.call(US, on_numbered_key(number, "wait 30; EXISTS @")) == 0
         cluster.call(US, on_numbered_key(number, f"{edits}; wait 1000"))
-        # The longer lifetime also beats the concurrent PEXPIRE of the edits in between.
+        # The extended TTL also wins over the other region's concurrent PEXPIREs, so those values stay too.
         between = [b"b"] * edits.count(AGAIN)
         expected = [edited] if "EXISTS" in change else [b"a", *between, edited]
         assert [strings_at(cluster, node, number) for node in (EU, US)] == [expected] * 2, edits
@@ -258,7 +258,8 @@ def is_refused(reply):
 
 
 def prolonged_at_a_cut_off_replica(creation):
-    """After an earlier loss of contact, so that the key is not simply older than all losses."""
+    """Return a cluster in which a cut-off replica has removed the key's TTL, and the key has expired on the others. A
+    disconnection comes first, so that the key is not older than every disconnection."""
     cluster = tagged_cluster()
     interrupt(cluster)
     cluster.call(cluster.first, on_numbered_key(0, f"{creation}; EXPIRE @ 2"))
@@ -323,7 +324,7 @@ def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeyp
 
 @pytest.mark.extended
 @pytest.mark.parametrize("write", [*WRITES, "KV.PUT @ 1 CTX ?; INCR @"])
-def test_a_delayed_ttl_extension_finds_its_string_among_many_expired_ones(write):
+def test_a_delayed_ttl_extension_restores_its_string_although_many_later_ones_have_expired(write):
     cluster = two_regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
     cluster.world.run(910)

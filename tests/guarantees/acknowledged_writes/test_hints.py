@@ -280,7 +280,7 @@ def check_kept(cluster: MembershipCluster, keys: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("change", list(CHANGES))
-def test_hints_for_a_stopped_member_survive_the_plan(change: str) -> None:
+def test_hints_for_a_stopped_member_survive_its_removal(change: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(LEAVER)
@@ -294,13 +294,13 @@ def test_hints_for_a_stopped_member_survive_the_plan(change: str) -> None:
 @pytest.mark.parametrize(
     ("change", "returns"),
     [
-        ("leave", "during the plan"),  # That node must be filled too, so the plan waits for it.
+        ("leave", "during the plan"),  # The absent node must receive data too, so the plan waits for it.
         ("replace", "during the plan"),
         ("replace", "never"),
         ("replace", "after it"),
     ],
 )
-def test_hints_on_a_leaving_member_survive_the_plan(change: str, returns: str) -> None:
+def test_a_leaving_member_hands_over_the_hints_that_it_holds(change: str, returns: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(AWAY)

@@ -52,7 +52,8 @@ def wipe_then_write(choose_actor: ActorChoice) -> bool:
 
 
 def unclean_stop_then_write(choose_actor: ActorChoice) -> bool:
-    """The disk stays, and goes back to before the last two writes, which only the other replica has then."""
+    """Return whether a write survives repair after its node lost two unsynced writes that the other replica still
+    has."""
     replicas = PureReplicas(2, choose_actor)
     first, second = replicas.stores
     replicas.put(first)
@@ -98,7 +99,7 @@ def test_the_first_write_after_data_loss_survives_only_because_of_the_new_epoch(
     assert [rule for rule in weaker_rules if survives(rule)] == []
 
 
-def test_a_value_from_before_a_lost_disk_stays_beside_the_next_write() -> None:
+def test_a_write_after_a_disk_loss_becomes_a_sibling_of_the_older_value() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     before = replicas.put(first)

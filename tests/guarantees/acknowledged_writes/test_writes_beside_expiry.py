@@ -51,7 +51,7 @@ def prolong(cluster: RedisCluster, number: int, creation: str, change: str = "PE
 
 @pytest.mark.extended
 @always_writable
-def test_an_expiry_keeps_values_that_no_client_has_seen(conflicts: str) -> None:
+def test_writes_after_an_expiry_keep_the_values_that_no_client_has_seen(conflicts: str) -> None:
     cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     found = []
@@ -170,7 +170,7 @@ def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(ch
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
-def test_a_retained_string_stays_after_its_actor_writes_elements(more: str) -> None:
+def test_a_string_with_an_extended_ttl_survives_set_writes_by_the_node_that_wrote_it(more: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
@@ -253,7 +253,7 @@ def test_retained_expired_values_keep_their_original_ttl(addition: str, write: s
     assert cluster.call(cluster.first, on_numbered_key(0, "wait 5000; EXISTS @")) == 0
 
 
-# --- A drain of a counter keeps the increments of the other side of a partition.
+# --- A drain (a read and reset) of a counter keeps the increments made on the other side of a partition.
 
 
 CREATIONS = ["SET @ 50 EX 3", "INCRBY @ 50; EXPIRE @ 3", "SET @ 49; INCR @; EXPIRE @ 3"]
@@ -263,7 +263,7 @@ LATER = "wait 3500"
 def across_a_partition(
     cluster: RedisCluster, creation: str, minority: str, majority: str, key: int = 0
 ) -> bytes | None:
-    """The value after the partition has healed."""
+    """Create the key, run commands on each side of a partition, and return the key's value after healing."""
     cluster.call(cluster.first, on_numbered_key(key, creation))
     cluster.part(cluster.first, cluster.fallback)
     assert not isinstance(cluster.call(cluster.first, on_numbered_key(key, minority)), Exception)
@@ -275,7 +275,7 @@ def across_a_partition(
     return values.pop()
 
 
-# The commands of the majority, and the total and the TTL when the 7 of the minority have arrived.
+# Each case: the majority's commands, then the total and the TTL after the minority's increment of 7 has arrived.
 DRAINS = [
     (f"PERSIST @; {LATER}; GETSET @ 0", 7, -1),
     (f"EXPIRE @ 500; {LATER}; SET @ 0 KEEPTTL GET; INCR @", 8, 500),
@@ -305,7 +305,7 @@ def test_a_read_and_reset_of_a_counter_keeps_increments_from_across_a_partition(
 @always_writable
 @pytest.mark.parametrize("creation", CREATIONS)
 @pytest.mark.parametrize("drain", ["SET @ 0 EX 900 GET", "GETSET @ 0", "APPEND @ 0; EXPIRE @ 900; GETSET @ 0"])
-def test_increments_count_after_their_side_of_the_partition_has_recreated_the_key(
+def test_increments_across_a_partition_survive_a_reset_although_the_key_expired_between(
     conflicts: str, creation: str, drain: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -320,8 +320,9 @@ def test_increments_count_after_their_side_of_the_partition_has_recreated_the_ke
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
-def test_ttl_changes_may_race_with_counter_resets(seed: int) -> None:
-    """One that has found a counter writes the element `LATEST` again."""
+def test_ttl_changes_that_race_with_counter_resets_lose_no_unseen_increment(seed: int) -> None:
+    """A TTL change that has read a counter rewrites its element `LATEST`, which must not lose the minority's
+    increment."""
     cluster, rng = tagged_cluster(), Random(seed)
     majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 50; EXPIRE @ 6"))
@@ -365,12 +366,12 @@ def test_writes_renew_the_ttl_of_the_bucket_for_concurrent_increments(renewal: s
 def test_a_counter_reset_counts_no_expired_increments() -> None:
     own_expiry, drain_twice = "EXPIRE @ 1; INCRBY @ 7", f"{LATER}; GETSET @ 0; GETSET @ 0"
     new_counter, drain = f"{LATER}; INCR @; EXPIRE @ 500; GETSET @ 0", f"PERSIST @; {LATER}; GETSET @ 0"
-    # The commands before the partition, of the minority and of the majority, and the value afterwards.
+    # Maps the commands (before the partition, on the minority side, on the majority side) to the final value.
     expected = {
         ("SET @ 50", own_expiry, drain_twice): b"0",
         ("INCRBY @ 50", own_expiry, drain_twice): b"0",
         ("INCRBY @ 50; EXPIRE @ 500", own_expiry, drain_twice): b"0",
-        # The merge cannot tell this lifetime from one that a drain has extended, and the longer one wins.
+        # A merge cannot tell this TTL from one that a counter reset has extended, so the longer TTL wins.
         ("SET @ 50 EX 500", own_expiry, f"{LATER}; GETSET @ 0"): b"7",
         **{(creation, "INCRBY @ 7", new_counter): b"0" for creation in CREATIONS},
         (CREATIONS[1], "INCRBY @ 7", f"{drain}; PEXPIRE @ 100"): None,

@@ -53,7 +53,7 @@ TRIED_MAX = 100
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, bytes]]:
-    """The files of a node that was killed. Its ports are kept free for those that are started with them."""
+    """The files of a node that was killed. Its ports stay reserved for the nodes that tests start from these files."""
     for make in clusters(tmp_path_factory.mktemp("node")):
         cluster = make(nodes=1)
         with quorate.connect(cluster.address()) as client:
@@ -202,7 +202,7 @@ def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path)
 
 
 def start_and_read(path: Path) -> tuple[str, dict[str, bytes]]:
-    """Start a node in `path`, put a key, and stop it: (its log, what it answers for each key that was written once)."""
+    """Start a node in `path`, read the keys of `WRITTEN`, put a key, and stop. Returns its log and the values read."""
     path.with_suffix(".log").unlink(missing_ok=True)
     process = NodeProcess([*QUORATE, "start", "--data", str(path)], path.with_suffix(".log"))
     process.start()

@@ -62,7 +62,7 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
     else:
         engine.failure = StorageError(text)
     begin_ms = cluster.world.now_ms
-    cluster.put(2, b"k", b"w")  # Its write arrives at node 1 like any other.
+    cluster.put(2, b"k", b"w")  # Node 2 replicates this put to node 1, whose disk then reports the error.
     while not cluster.nodes[1].read_only_mode.reason:
         cluster.world.run(10)
         assert cluster.world.now_ms - begin_ms < FENCED_WITHIN_MS
@@ -206,7 +206,7 @@ def test_a_metadata_file_is_replaced_as_a_whole_or_not_at_all(
 
 
 def place(path: Path) -> Path:
-    """What a store's directory looks like."""
+    """Create the minimal files that make `path` look like a store's directory."""
     (path / "rocksdb").mkdir(parents=True)
     (path / "rocksdb" / "CURRENT").write_text("MANIFEST-000005\n")
     return path

@@ -73,7 +73,7 @@ class Parser(NamedTuple):
     seal: Callable[[bytes], bytes] = lambda body: body
     """Adds a valid checksum to bytes, as any sender could."""
     plain: Callable[[bytes], bytes] = lambda stored: stored
-    """`valid` without what `seal` adds."""
+    """The inverse of `seal`: removes the checksum from valid bytes."""
 
 
 def read_handshake(body: bytes) -> None:
@@ -219,8 +219,8 @@ def test_nesting_of_any_depth_is_refused_cleanly(name: str, opening: str) -> Non
 
 
 def _with_unknown_field(body: bytes) -> bytes:
-    """`body`, if it is one of the arrays that our documents are, announces a field that is not known here."""
-    at = 1 if body[:1] == b"\x01" else 0  # The version of a context.
+    """If `body` is a MessagePack array, raise its declared length by one, as if it had an unknown field."""
+    at = 1 if body[:1] == b"\x01" else 0  # A context begins with a version byte.
     return body[:at] + bytes([body[at] + 1]) + body[at + 1 :] if 0x90 <= body[at] < 0x9F else body
 
 
@@ -436,8 +436,8 @@ def test_a_stored_hint_without_a_key_does_not_block_other_hints(key: bytes) -> N
 
 
 def cluster_with_claimed_epoch(epoch: int) -> SmallCluster:
-    """A cluster in which node 2 has said that it had met node 1 in the incarnation `epoch`. No other peer is connected,
-    so node 1 takes itself for the copy."""
+    """Return a cluster in which node 2 claims to have met incarnation `epoch` of node 1. No other peer can contradict
+    that, so node 1 concludes that it runs from an old copy of its disk."""
     cluster = SmallCluster(size=2)
     node = cluster.nodes[1]
     node.on_greeting(2, cluster.nodes[2].incarnation, encode_greeting(Greeting(1_000, {}, [epoch])))

@@ -90,7 +90,7 @@ def test_a_name_server_that_never_answers_does_not_hold_up_a_call(
 
 def test_if_all_seeds_are_bad_the_error_names_each_with_its_reason(flavour: str) -> None:
     async def main(bad: dict[str, str]) -> None:
-        with pytest.raises(CallerError) as caught:  # One of them asks for a password.
+        with pytest.raises(CallerError) as caught:  # One of the seeds asks for a password.
             async with connected(flavour, ",".join(bad), timeout_ms=2_000):
                 pass
         told = dict(each.split(": ", 1) for each in str(caught.value).split(": ", 1)[1].split("; "))
@@ -199,7 +199,7 @@ def verbs(cluster: FakeCluster) -> set[bytes]:
 
 
 async def refused(bucket: Any, words: str, kind: type[QuorateError] = Unavailable) -> None:
-    """Reads and writes fail as certainly not done, and the message has `words`."""
+    """Check that reads and writes fail as "not done", with `words` in the error message."""
     # The read comes first: the client may not yet have seen that the old connections are gone.
     with pytest.raises(kind, match=words):
         await bucket.get("k", timeout_ms=300)

@@ -78,7 +78,7 @@ def add_and_check(bucket: Any, own: str) -> None:
 
 
 def one_after_the_other(address: str) -> None:
-    """As a web application does: connect at import, serve in forked workers."""
+    """Connect first and then fork workers, as a web application does when it connects at import time."""
     bucket = quorate.connect(address, timeout_ms=20_000).bucket("one")
 
     def add(name: str) -> None:
@@ -137,7 +137,7 @@ async def _asynchronous(bucket: Any, own: str) -> None:
 
 
 def asynchronous(address: str) -> None:
-    """An asynchronous client in one loop after another, and in children that are forked while a loop runs."""
+    """Use an asynchronous client in several event loops in turn, and in children that are forked while a loop runs."""
 
     async def connect() -> Any:
         return await quorate.aio.connect(address, timeout_ms=20_000)

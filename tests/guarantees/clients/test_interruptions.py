@@ -61,7 +61,7 @@ def is_client_code(code: CodeType) -> bool:
     if code.co_name == "_remove":
         return False  # A finalizer, in which Python swallows all exceptions.
     if code.co_qualname == "Thread.start":
-        return False  # Python runs no signal handler between the end of its `with` and the release of that lock.
+        return False  # Python runs no signal handler between the end of a `with` block and its lock's release.
     names = ("/quorate/client/", "/socket.py", "/weakref.py", "/_weakrefset.py", "/queue.py", "/threading.py")
     return any(name in code.co_filename for name in names)
 
@@ -188,16 +188,16 @@ def test_a_loop_over_results_may_be_interrupted_anywhere(
         bucket = db.bucket("b")
         instruction = 0
         while interrupt_at_instruction(lambda: loop.run_until_complete(call()), instruction, concerns, error):
-            # If the call had just ended, asyncio still has its order to stop, and would apply it to the next run.
+            # If the call had just ended, asyncio still has a pending stop, which would end the next run early.
             loop.call_soon(loop.stop)
             loop.run_forever()
-            if new_loop is uvloop.new_event_loop:  # It stops one turn later, so one of the two orders may be left.
+            if new_loop is uvloop.new_event_loop:  # uvloop stops one turn later, so a stop may still be pending.
                 with suppress(RuntimeError):
                     loop.run_until_complete(some_turns())
             loop.run_until_complete(_each_has_its_own(bucket))
             instruction += 3
         assert instruction > 100
-        db._calls._session.traffic.check(0.0)  # As the housekeeping does every second.
+        db._calls._session.traffic.check(0.0)  # The client's housekeeping makes this call every second.
         loop.run_until_complete(_until_nothing_is_in_flight(db))
         loop.run_until_complete(db.close())
     loop.close()

@@ -81,8 +81,8 @@ def isolate_with_expiring_string(cluster: RedisCluster, ttl_ms: int) -> list[int
 
 
 def with_later_string(early: str, late: str = "", cluster: RedisCluster | None = None) -> RedisCluster:
-    """Three replicas are isolated from each other. One has a string that expires, and one a later string. The third
-    gets the commands `early` before that expiry, and `late` at the end."""
+    """Write to three isolated replicas, then heal. The first gets a string that expires, and the second a later string.
+    The third runs the commands `early` before that expiry, and `late` at the end."""
     cluster = cluster or tagged_cluster()
     _, other, third = isolate_with_expiring_string(cluster, 2_000)
     assert not isinstance(cluster.call(third, on_numbered_key(0, f"{early}; wait 2500")), Exception)
@@ -153,7 +153,7 @@ def test_a_converted_collection_keeps_exactly_its_live_members(
 
 
 def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
-    """The node's scan reads its records, but never learns what the other replicas hold."""
+    """Stall the node's conversion scan: it reads the local records, but gets no answers from the other replicas."""
     cluster.drops = messages_to({node}, HoldsReply)
 
 
@@ -187,7 +187,7 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
 
 
 @pytest.mark.slow
-def test_a_slow_conversion_scan_finishes_although_its_pages_are_gone() -> None:
+def test_a_stalled_conversion_finishes_although_the_pages_that_it_read_were_collected() -> None:
     cluster = tagged_cluster()
     _, before = partly_expired("SADD", 3_000, 200, cluster)
     stall_conversion_scan(cluster, cluster.second)
@@ -255,7 +255,8 @@ def test_a_merging_restore_skips_expired_increments_of_another_cluster() -> None
 
 
 def backup_and_earlier_state(members: int) -> tuple[list[RestoredRecord], RedisCluster]:
-    """In the backup, the old members have expired with a string. In the cluster, they will within 12 s."""
+    """Return a backup in which a set's old members have expired together with a concurrent string, and a cluster with
+    an earlier state of that set, in which they expire within 12 s."""
     source, target = tagged_cluster(), tagged_cluster("conflicts=lww")
     one, other, third = isolate_with_expiring_string(source, 12_000)
     source.call(third, on_numbered_key(0, add_members_command("SADD", "old", members)))
@@ -314,7 +315,8 @@ HISTORIES = pytest.mark.parametrize(
 
 
 def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms: int = 0) -> RedisCluster:
-    """One replica has a string, and one a later string. The third gets `early` between these, and `late` at the end."""
+    """Write to three isolated replicas, then heal. The first gets a string, and the second a later string. The third
+    runs the commands `early` between those two writes, and `late` at the end."""
     cluster = tagged_cluster()
     one, other, third = cluster.preference_list(b"{k}")[0]
     isolate(cluster, one, other)
@@ -400,7 +402,7 @@ def test_a_key_made_permanent_ignores_a_later_bucket_ttl(conflicts: str) -> None
     assert cluster.call(cluster.first, on_numbered_key(0, "KV.BUCKET b ttl=50; wait 1000; INCR @; TTL @")) == -1
 
 
-# --- `restore --merge` revives nothing from a time when the bucket had other `conflicts`.
+# --- `restore --merge` revives nothing from a time when the bucket had a different `conflicts` setting.
 
 
 ROUTES = [("lww",), ("siblings",), ("lww", "none"), ("siblings", "none", "lww")]
@@ -423,7 +425,8 @@ def agreed_values(cluster: ConversionCluster) -> list[bytes]:
 
 
 def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
-    """The counter was 1000. The backup has an increment on one replica, and the others have decided `later`."""
+    """Return a cluster and its backup. The backup has an increment that only one replica accepted, and the other
+    replicas have since decided `later` instead."""
     cluster = converted_cluster(3, "none")
     first, second, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", changes=add(1000))
@@ -502,7 +505,8 @@ def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() 
 @to_single_values
 @pytest.mark.parametrize("operation", [0, 7])
 def test_a_restore_keeps_a_sibling_whose_ttl_was_removed_after_the_backup(conflicts: str, operation: int) -> None:
-    """The backup's copy has expired, so the restore would keep the other sibling, which the conversion dropped."""
+    """The sibling has expired in the backup, so a naive restore would keep the other one, which the conversion
+    dropped."""
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context
     cluster.put(1, b"k", b"earlier", seen, operation=operation)

@@ -40,7 +40,8 @@ def delete_and_collect(cluster: MembershipCluster) -> None:
 
 
 def cluster_with_restored_founder(machine_restarts: bool) -> MembershipCluster:
-    """n1 is down, and its disk is from when it was alone and held a value that has been deleted and collected since."""
+    """Return a cluster in which n1 is down, and restored to a snapshot from before the others joined. The snapshot has
+    a value that has since been deleted, and whose tombstone was collected."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)
     assert isinstance(cluster.put(1, KEY, b"v"), PutResult)
     snapshot = dict(cluster.engines[1].data)
@@ -149,7 +150,7 @@ def test_a_snapshot_from_when_the_bucket_had_one_replica_revives_no_deleted_valu
     check_gone(cluster)
 
 
-# --- A machine that resumes from a snapshot has no start at which it could notice.
+# --- A machine that resumes from a snapshot does not restart, so no startup check can detect the restore.
 
 STOCKED = [b"k%d" % index for index in range(20)]
 COLLECTED = STOCKED[:10]

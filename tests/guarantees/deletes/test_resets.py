@@ -46,7 +46,9 @@ def sketch_sizes(cluster: RedisCluster) -> list[int]:
 @pytest.mark.parametrize(
     "reset", ["DEL b:{k}", "KV.DEL b:{k}", "KV.DEL b:{k} CTX @", "RENAME b:{k} b:{k}3", "PEXPIRE b:{k} 5; wait 10"]
 )
-def test_a_reset_keeps_only_the_elements_that_it_has_not_seen(conflicts: str, creation: str, reset: str) -> None:
+def test_a_hyperloglog_reset_keeps_only_the_elements_that_it_has_not_seen(
+    conflicts: str, creation: str, reset: str
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -56,7 +58,7 @@ def test_a_reset_keeps_only_the_elements_that_it_has_not_seen(conflicts: str, cr
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_counts_elements_added_during_a_long_partition_despite_the_old_sketch() -> None:
+def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sides_additions() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, f"{add(0, 20_000)}; {add(20_000, 40_000)}")
     adds = [add(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
@@ -153,7 +155,7 @@ def test_a_hyperloglog_count_is_exact_if_a_clock_steps_back_before_a_partition()
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(50, 3_050)
 
 
-def test_a_hyperloglog_context_from_an_earlier_reset_is_refused_once_the_log_is_gone() -> None:
+def test_a_hyperloglog_context_is_refused_once_the_log_of_later_additions_is_dropped() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 5))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

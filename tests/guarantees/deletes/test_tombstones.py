@@ -94,7 +94,8 @@ def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_co
     sweep(cluster)
     cluster.world.run(QUIET_MS + 1_000)
     assert gone(cluster)
-    # The message has been on its way since before the proof. A real node waits `COLLECT_QUIET_MS` between the two.
+    # The message was sent before the replicas confirmed the tombstone. Use the age that it would have on a real node,
+    # which waits `COLLECT_QUIET_MS` before it collects.
     age_ms = cluster.world.now_ms - sent_ms - QUIET_MS + COLLECT_QUIET_MS
     cluster.nodes[write_replicas[0]].on_message(write_replicas[2], late, age_ms)
     cluster.world.run(100)
@@ -255,7 +256,7 @@ def test_a_failed_hint_delivery_does_not_count_as_delivered(status: Status | Non
     assert cluster.counter("hints_delivered") == 0
 
 
-# --- Every member must confirm a collection, also one that is no replica at present.
+# --- Every member must confirm a tombstone collection, including members that are not replicas of the key now.
 
 
 QUICK_COLLECTION = NodeOptions(collect_quiet_ms=QUIET_MS)
@@ -413,7 +414,7 @@ def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new
     assert [len(siblings) for siblings in held] == [1, 1, 1], "and the tombstone is collected once more"
 
 
-# --- A delete at any step of a fill, a handoff or an exchange holds. Compare riak_kv#1850.
+# --- A delete is not lost at any step of a bootstrap, a handoff or a repair exchange. Compare riak_kv#1850.
 
 
 KEY = b"k"
@@ -421,7 +422,7 @@ STEPS_MAX = 2_000
 
 
 class TransferScenario:
-    """A cluster in which data is about to move towards `target`, and the delete that comes in between."""
+    """A cluster in which data is about to move to `target`, and a delete that interrupts that transfer."""
 
     def __init__(self, size: int) -> None:
         self.cluster = SmallCluster(size=size, partitions=4, anti_entropy=True)
@@ -539,7 +540,7 @@ def compared_by_the_one_that_has_it() -> TransferScenario:
     "begin",
     [replica_being_filled, hints_being_delivered, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it],
 )
-def test_a_delete_at_every_step_of_a_transfer_is_not_lost(begin: Callable[[], TransferScenario], through: int) -> None:
+def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], TransferScenario], through: int) -> None:
     steps = begin().run_on(STEPS_MAX)
     assert steps > 5
     acknowledged, tried = 0, range(through, steps + 1, 3)  # Every step is tried through one of the three nodes.

@@ -31,7 +31,7 @@ from tests.planted_bugs import caught
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SECRET, SmallCluster, member
 
-# --- A restored member abstains until those that could remember its votes have answered.
+# --- A restored member does not vote until the members that could remember its earlier votes have answered.
 
 
 def decide(cluster: SmallCluster, node: int, bucket: bytes, **changes: str) -> Any:
@@ -84,7 +84,7 @@ def test_a_restored_voter_that_votes_is_caught() -> None:
 
 @pytest.mark.extended
 def test_force_recovers_the_cluster_if_the_only_member_that_remembers_a_vote_is_lost() -> None:
-    """n1 never comes back."""
+    """The member that remembers the vote is n1, and it never returns."""
     cluster = SmallCluster(anti_entropy=True)
     snapshot = dict(cluster.engines[2].data)
     cluster.kill(1)
@@ -140,7 +140,7 @@ def test_a_voter_keeps_its_right_to_vote_after_a_crash(dead: int) -> None:
 
 @pytest.mark.parametrize("dead", [1, 2, 3])
 def test_a_voter_regains_its_vote_soon_after_a_power_failure(dead: int) -> None:
-    """No running process can confirm the returning stores, but they confirm each other."""
+    """All nodes lose power, so no survivor can vouch for their stores. The restarted nodes vouch for each other."""
     cluster = SmallCluster()
     for number in (1, 2, 3):
         cluster.kill(number)
@@ -165,7 +165,7 @@ def test_a_metadata_change_right_after_a_power_failure_waits_until_members_can_v
 
 
 @pytest.mark.extended
-def test_a_power_failure_renews_the_ring_at_most_once_for_each_member() -> None:
+def test_a_power_failure_causes_at_most_one_new_ring_version_per_member() -> None:
     cluster = SmallCluster(anti_entropy=True)
     assert isinstance(decide(cluster, 1, b"b", conflicts="none"), Admin)
     cluster.world.run(10_000)
@@ -256,7 +256,7 @@ KEY = b"k"
 
 
 def restore_member(machine_restarts: bool) -> MembershipCluster:
-    """n1 runs again as it was when it was alone; n2 and n3 run, and are cut off from it."""
+    """Return a cluster in which n1 is restored to its state from before n2 and n3 joined, and is cut off from them."""
     cluster = MembershipCluster(1, anti_entropy=True)
     snapshot = dict(cluster.engines[1].data)
     add_members(cluster, 2, 3)
@@ -312,7 +312,7 @@ def grown_cluster(founders: int) -> MembershipCluster:
 @pytest.mark.extended
 @pytest.mark.parametrize("founders", [1, 2])
 def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(founders: int) -> None:
-    """Two founders: the workers of one host, whose disk is lost."""
+    """With two founders, both are workers of one host, and lose their disk together."""
     cluster = grown_cluster(founders)
     for number in range(1, founders + 3):
         cluster.wipe(number) if number <= founders else cluster.kill(number)

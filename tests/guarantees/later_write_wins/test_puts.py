@@ -33,7 +33,7 @@ from tests.planted_bugs import caught
 from tests.unit.redis_cluster import on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
-# --- A put is later than all that was acknowledged before it began.
+# --- A put is ordered after every write that was acknowledged before it began.
 
 
 AHEAD_MS = [20, 30_000, 3_600_000]
@@ -99,7 +99,7 @@ def test_a_read_modify_write_replaces_acknowledged_values_even_with_r_1(
     assert cluster.values(1, b"k", r=3) == left
 
 
-def test_a_ttl_is_kept_even_if_the_coordinator_has_missed_it() -> None:
+def test_set_keepttl_keeps_a_ttl_that_its_coordinator_has_missed() -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=2))
     cluster.delay_ms[3] = 40
     assert isinstance(cluster.put(1, b"k", b"new", ttl_ms=100_000), PutResult)
@@ -107,7 +107,7 @@ def test_a_ttl_is_kept_even_if_the_coordinator_has_missed_it() -> None:
     assert Client(cluster, 1).send("TTL b:k")[0] > 0
 
 
-# --- Compare scylladb#10966.
+# --- Clock errors never undo a causally later write. Compare scylladb#10966.
 
 
 HOUR_MS = 3_600_000
@@ -173,7 +173,7 @@ def test_a_puts_second_round_without_a_new_version_is_caught() -> None:
         test_a_put_replaces_values_that_its_coordinator_has_not_seen("lww", 60_000)
 
 
-# --- Compare riak_kv#1648.
+# --- Pipelined puts take effect in the order in which they were sent. Compare riak_kv#1648.
 
 
 @always_writable
@@ -195,7 +195,7 @@ def test_pipelined_puts_take_effect_in_their_order_through_any_node(conflicts: s
         assert cluster.values(write_replicas[0], b"k", r=3) == [b"6 from n%d" % coordinator]
 
 
-# --- Concurrent puts never replace each other in a circle. Each seed is one order of messages.
+# --- Concurrent puts never replace each other in a cycle, which would leave no value. Each seed is one message order.
 
 
 DELAYS_MS = (1, 2, 3, 5, 10, 20, 40)
@@ -268,7 +268,7 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
 
 
 @always_writable
-def test_an_acknowledged_put_is_not_repeated_because_of_an_earlier_put(conflicts: str) -> None:
+def test_a_slow_earlier_put_does_not_let_an_acknowledged_put_overwrite_a_later_one(conflicts: str) -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40
@@ -295,7 +295,8 @@ def written(record: Record | None, context: Context, actor: int, time: int, kind
 
 
 def records() -> list[Record]:
-    """A value, two that overwrote it concurrently (one of them a delete), one of equal time, one that saw nothing."""
+    """Return five records: a value, a delete and a put that replace it concurrently, a later put that has seen only
+    that put, and a put without a context."""
     base = written(None, EMPTY_CONTEXT, A, 10)
     deleted = written(base, context_of(base), A, 30, TOMBSTONE)
     changed = written(base, context_of(base), B, 30)

@@ -130,7 +130,8 @@ def test_puts_and_increments_that_do_not_race_do_not_wait(conflicts: str) -> Non
 
 
 def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[bytes]):
-    """Puts of `values` replace `write`, and reach the second replica before it does."""
+    """Return the reply to `write` when puts of `values` replace it, and overtake it on the way to the second
+    replica."""
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): []}
@@ -167,14 +168,14 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
         ("HSET @ f 1", "HSET @ f 2", b"100", 0),
     ],
 )
-def test_a_write_that_a_put_has_reset_gets_the_reply_from_before_the_reset(
+def test_a_write_that_a_concurrent_put_replaces_replies_as_if_it_had_come_first(
     conflicts: str, before: str, write: str, value: bytes, reply: int
 ) -> None:
     assert reply_to_reset_write(conflicts, before, write, [value]) == reply
 
 
 @always_writable
-def test_a_reset_write_has_an_unknown_outcome_if_another_write_may_have_preceded_it(conflicts: str) -> None:
+def test_a_replaced_write_has_an_unknown_outcome_if_another_write_may_have_preceded_it(conflicts: str) -> None:
     reply = reply_to_reset_write(conflicts, "INCRBY @ 8", "INCR @", [b"100", b"200"])
     assert str(reply).startswith("UNKNOWN")
 
@@ -214,11 +215,12 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
 
 
 FORGETS = [False, pytest.param(True, marks=pytest.mark.sources)]
-"""A compiled object cannot be made to forget: calling its `__init__` again does nothing."""
+"""Whether the replica forgets its recent arrivals. The test calls `__init__` again, which compiled classes ignore."""
 
 
 def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, skew_ms=0, forgets=False):
-    """The put's coordinator has `missed` a write, and the second replica hears of the put through the first."""
+    """Run a put whose coordinator has missed the write `missed`. The second replica receives the put's value from the
+    first replica before it receives the put itself."""
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, second): []}
@@ -263,7 +265,7 @@ def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
     "missed", ["INCRBY @ 5", "SADD @ a", add_members_command("SADD", "m", 200)], ids=["sum", "set", "large"]
 )
 @pytest.mark.parametrize("forgets", FORGETS)
-def test_a_missed_write_with_a_fast_clock_is_treated_as_possibly_later(
+def test_a_delete_has_an_unknown_outcome_if_it_missed_a_write_from_a_fast_clock(
     conflicts: str, missed: str, forgets: bool
 ) -> None:
     _, answer = overtaken_put(conflicts, missed, "KV.GET @", delete=True, skew_ms=5_000, forgets=forgets)
@@ -271,14 +273,14 @@ def test_a_missed_write_with_a_fast_clock_is_treated_as_possibly_later(
 
 
 @always_writable
-def test_an_overtaken_put_has_an_unknown_outcome_if_later_increments_continue_older_ones(conflicts: str) -> None:
+def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_older_and_later_increments(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"106"
 
 
 @always_writable
-def test_increments_that_build_only_on_the_put_survive(conflicts: str) -> None:
+def test_an_increment_of_a_value_whose_put_is_still_in_flight_survives(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"101"
@@ -364,7 +366,9 @@ def test_an_increment_that_has_read_the_put_survives() -> None:
 
 @always_writable
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
-def test_deleting_the_value_of_a_put_in_flight_leaves_older_elements(conflicts: str, missed: str) -> None:
+def test_a_put_has_an_unknown_outcome_if_it_is_deleted_before_it_replaces_older_elements(
+    conflicts: str, missed: str
+) -> None:
     cluster, answers = SlowLinks(conflicts), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
@@ -414,7 +418,8 @@ def test_one_replica_can_veto_a_puts_second_round(operation: int) -> None:
 
 
 MANY = " ".join(f"m{number}" for number in range(300))
-# The write that the put removes and that is then repeated, the write that it hides, the reply, and a read with its own.
+# Each case: a write that the put removes and that the test then repeats, a write that the put hides, the reply to the
+# repeated write, a read, and the read's reply.
 HIDDEN_WRITES = {
     "sketch": ("PFADD @ a", "PFADD @ b", 1, "PFCOUNT @", 2),
     "set": ("SADD @ a", "SADD @ b", 1, "SCARD @", 2),
@@ -432,7 +437,7 @@ def test_the_reply_to_a_racing_put_agrees_with_the_stored_value(conflicts: str) 
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (write, hidden, reply, read, value) in enumerate(HIDDEN_WRITES.values()):
         context = cluster.call(cluster.first, on_numbered_key(key, f"{write}; KV.GET @"))[0].decode()
-        cluster.on_both_sides("PING", "PING")  # After a loss of contact, a PFADD is stored even if it raises nothing.
+        cluster.on_both_sides("PING", "PING")  # After a partition, even a PFADD that changes nothing is stored.
         cluster.call(cluster.first, on_numbered_key(key, f"{hidden}; wait 10"))
         cluster.muted.add(cluster.first)
         assert isinstance(cluster.call(cluster.second, on_numbered_key(key, f"KV.PUT @ text CTX {context}")), bytes)

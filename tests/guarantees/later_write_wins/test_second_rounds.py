@@ -174,7 +174,7 @@ def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
-def test_a_retry_treats_a_hidden_second_round_as_replaced() -> None:
+def test_a_retried_put_does_not_undo_an_append_that_raced_with_its_second_round() -> None:
     cluster = SlowLinks("siblings")
     setter = race_with_append(cluster)
     cluster.call(setter, "KV.PUT b:{k} v OP 7")
@@ -284,7 +284,7 @@ def test_a_retry_across_a_partition_keeps_a_write_that_has_read_its_first_attemp
 
 
 @always_writable
-def test_a_context_replaces_a_retried_put_at_a_node_that_never_had_the_value(conflicts: str) -> None:
+def test_a_write_with_a_context_replaces_a_retried_put_at_a_node_that_never_had_it(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     editor, other, setter = cluster.preference_list(b"{k}")[0]
     cluster.held = {link: [] for link in permutations(cluster.nodes, 2)}
@@ -299,7 +299,7 @@ def test_a_context_replaces_a_retried_put_at_a_node_that_never_had_the_value(con
 
 
 def cluster_with_held_links(conflicts: str) -> tuple[SlowLinks, list[int]]:
-    """A cluster in which all messages between the replicas wait, and those replicas."""
+    """Return a cluster that holds back all messages between the key's replicas, and those replicas."""
     cluster = SlowLinks(conflicts)
     replicas = list(cluster.preference_list(b"{k}")[0])
     cluster.held = {link: [] for link in permutations(replicas, 2)}
@@ -307,7 +307,7 @@ def cluster_with_held_links(conflicts: str) -> tuple[SlowLinks, list[int]]:
 
 
 def deliver_held(cluster: SlowLinks, *links: tuple[int, int]) -> None:
-    """Deliver what waits on these links. Later messages wait again."""
+    """Deliver the messages that are held on these links. Later messages are held again."""
     for link in links:
         cluster.deliver(*link)
         cluster.held[link] = []
@@ -359,7 +359,7 @@ def test_a_retried_put_survives_a_race_between_an_increment_and_its_second_round
     cluster, (editor, *others) = cluster_with_held_links("siblings")
     first, second = others[::order]
     retry = cluster.begin(second, "KV.PUT b:{k} 100 OP 7 MARKED")
-    deliver_held(cluster, (second, editor), (second, first))  # Its reads find no earlier attempt.
+    deliver_held(cluster, (second, editor), (second, first))  # The retry finds no earlier attempt.
     cluster.begin(first, "KV.PUT b:{k} 100 OP 7")
     cluster.held[first, second].pop()
     deliver_held(cluster, (editor, second), (first, second), (first, editor), (second, editor))

@@ -32,7 +32,7 @@ from tests.unit.small_cluster import SmallCluster
 
 HOUR_MS = 3_600_000
 MOMENTS_MS = range(8)
-"""Here, a change takes four milliseconds, and its read takes two."""
+"""Delays that cover every step of a TTL change, which takes 4 ms here, including 2 ms for its read."""
 
 
 def change(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
@@ -140,7 +140,8 @@ def deliver(cluster: RedisCluster, body: bytes, node: int, conflicts: str) -> No
 
 
 def edit_survives(conflicts: str, created: str, earlier: str, replacement: str) -> RedisCluster:
-    """One record crosses the partition in each direction. `first` has the edit with the earlier change."""
+    """Edit the string on one side of a partition, and change its TTL and replace it on the other. One record then
+    crosses in each direction, so that `first` has the edit together with the earlier TTL change."""
     cluster = RedisCluster(f"conflicts={conflicts}", "w=1", "r=1")
     editor, replica = cluster.first, cluster.second
     cluster.call(editor, created)
@@ -236,7 +237,7 @@ def test_an_edit_with_a_longer_ttl_beats_a_concurrent_ttl_change(conflicts: str,
     assert final_ttl(cluster) == 3600
 
 
-def test_a_replaced_ttl_change_does_not_return_when_the_delete_arrives() -> None:
+def test_an_edit_that_survives_a_delete_gets_the_longest_concurrent_ttl() -> None:
     cluster = RedisCluster("w=1", "r=1")
     editor, replica = cluster.first, cluster.second
     cluster.call(editor, "SET b:k 1")
@@ -252,7 +253,7 @@ def test_a_replaced_ttl_change_does_not_return_when_the_delete_arrives() -> None
     assert final_ttl(cluster) == 3600
 
 
-def test_the_longer_ttl_of_a_value_that_was_not_replaced_beats_the_ttl_of_its_edit() -> None:
+def test_a_longer_ttl_beats_a_concurrent_append_with_a_shorter_ttl() -> None:
     cluster = RedisCluster("w=1", "r=1")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides("EXPIRE b:k 3600", "APPEND b:k 2; EXPIRE b:k 600")
@@ -278,7 +279,7 @@ def reply_when_interrupted(cluster: RedisCluster, command: str, between: str, ke
     return reply, round(ttl_s, -2) if ttl_s > 0 else ttl_s
 
 
-# The creation, a command, what comes between its read and its write, its reply, and the TTL afterwards.
+# Each case: how the key is created, a command, a write between its read and its write, its reply, and the final TTL.
 INTERRUPTIONS = [
     ("INCRBY @ 5", "GETEX @ EX 100", "SET @ new", b"new", 100),
     ("INCRBY @ 5", "GETEX @ EX 100", "INCR @", b"6", 100),
@@ -323,7 +324,7 @@ def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
 @pytest.mark.sources
 @every_kind
 def test_the_ttl_of_an_increment_does_not_pass_to_the_next_value(conflicts: str) -> None:
-    """HTTP's `?ttl=` on a counter that has a string beside it."""
+    """The increment sets a TTL, as HTTP's `?ttl=` does, on a counter that began as a string."""
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))
     node, held, totals = cluster.nodes[cluster.second], [], []
@@ -359,7 +360,7 @@ def test_persist_replies_1_only_if_it_has_removed_a_ttl(
     assert sorted(cluster.call(cluster.first, "SMEMBERS b:k")) == members
 
 
-# The creation, a change that the first replica misses, and the reply to DEL.
+# Each case: how the key is created, a change that the first replica misses, and the reply to DEL.
 MISSED_CHANGES = [
     ("SET @ v PX 500", "PERSIST @", 1),
     ("SET @ v PX 500", "EXPIRE @ 100", 1),

@@ -323,7 +323,7 @@ def test_force_lets_an_empty_disk_bootstrap_if_no_majority_remembers_its_votes()
         assert isinstance(read, GetResult) and [sibling.value for sibling in read.siblings] == [b"v-" + key]
 
 
-# --- A node in a region that does not store the bucket is no fallback.
+# --- A node never acts as a fallback for a bucket that its region does not store.
 
 
 @pytest.mark.extended

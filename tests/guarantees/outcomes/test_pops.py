@@ -45,7 +45,7 @@ def test_an_abandoned_pop_is_not_executed_later(late: type) -> None:
 
 
 def reply_to_cut_off_pop(cluster: RedisCluster, client: Session) -> Any:
-    """Return the reply to a pop through `second` that is done, if that node is cut off before it learns the outcome."""
+    """Cut off `second` before it learns that the pop it forwarded has succeeded. Returns the reply to its client."""
     cluster.part(cluster.second)
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX + 2_000)
     cluster.heal()
@@ -128,7 +128,7 @@ POPS = [
 
 
 class Pipeline(Session):
-    """Open a connection whose first command, a GET, is answered only after `go_on`."""
+    """A connection whose first command, a GET, is answered only after `go_on`."""
 
     def __init__(self, cluster: RedisCluster, *lines: str) -> None:
         node, ports = cluster.nodes[cluster.first], cluster.ports[cluster.first]
@@ -153,7 +153,7 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
-    for before in ((), ("TYPE b:k",)):  # With the second, the pop first waits for its key.
+    for before in ((), ("TYPE b:k",)):  # After TYPE, the pop must also wait for that command on its key.
         for leave in ("reset", "close"):
             client = Pipeline(cluster, *before, pop)
             client.connection.connection_lost(None) if leave == "reset" else client.connection.eof_received()
@@ -216,7 +216,7 @@ class StalledClock:
 
 
 def gets_job(cluster: RedisCluster, server: RespServer, pop: str, closes: bool) -> bool:
-    """If the client `closes`, the kernel has the end of its stream before the node reads the pop."""
+    """Send `pop`, and return whether it got the job. With `closes`, the client closes before the node reads the pop."""
     client = Session(server=server)
     served, far_end = socket.socketpair()
     with served, far_end:

@@ -124,7 +124,7 @@ def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, siz
 
 
 def part(kind: str, begin: int, end: int) -> str:
-    """A part with a lifetime, without a context, and not marked as a retry."""
+    """Return a KV.PUTPART command that has a TTL option, no context and no retry mark."""
     return f"KV.PUTPART b:k {begin} application/vnd.quorate.{kind}+json {collection_json(kind, begin, end)} TTL 0"
 
 
@@ -176,7 +176,7 @@ def test_a_part_of_a_large_put_extends_a_list_that_workers_are_popping() -> None
     assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90
 
 
-# --- Puts and deletes without a context, beside counters.
+# --- Retried puts and deletes without a context, on keys that also get increments.
 
 
 DELETE = PutRequest(b"b", b"k", delete=True, operation=7)

@@ -142,7 +142,7 @@ def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: b
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
 def test_the_context_of_a_delete_lists_the_operation_ids_that_it_replaced(later: bytes | None) -> None:
-    """Its next writer passes it to the node that holds the first attempt, and nothing of the delete."""
+    """The next writer passes the context to a node that holds the first attempt, and has not received the delete."""
     cluster = retried_elsewhere()
     deleted = cluster.delete(1, b"k", None)
     assert isinstance(deleted, PutResult)
@@ -331,7 +331,7 @@ def test_deleted_keys_stay_deleted_when_a_paused_node_resumes(shared_cluster: Re
             finally:
                 process.cont()
             with Link(favourite.address) as link:
-                link.document("KV.STATUS")  # It has read what it was sent before.
+                link.document("KV.STATUS")  # Wait until the node has read the requests from its pause.
             assert [found.value for found in await each(bucket.get, r=3)] == [None] * len(KEYS)
 
     asyncio.run(main())
@@ -464,5 +464,5 @@ def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     cluster.until_steady()
     assert isinstance(replies[0], PutResult)
     assert cluster.values(1, b"k") == [b"v"]
-    # A replica may get the second round only when it has the new mode.
+    # A replica may receive the second round only after it has switched to the new `conflicts` setting.
     assert sync(resolve_last_write_wins(before), stored(cluster, late)).siblings

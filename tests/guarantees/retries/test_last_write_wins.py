@@ -96,8 +96,8 @@ def test_a_write_that_lost_by_last_write_wins_is_collected_like_a_tombstone() ->
 
 
 def after_a_lost_race() -> RedisCluster:
-    """`first` has missed an acknowledged value from a fast clock. Its put has lost to that on another replica, and
-    it has failed before the second round."""
+    """Return a cluster in which the put of `first` has lost, on another replica, to an acknowledged value from a fast
+    clock. `first` had missed that value, and is cut off before the put's second round."""
     cluster = tagged_cluster("conflicts=lww")
     first, second = cluster.first, cluster.second
     cluster.ports[second].skew_ms = FAST_MS
@@ -133,7 +133,8 @@ YEAR_MS = 365 * 86_400_000
 
 
 def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisCluster, int, int]:
-    """The first replica has a put that loses to these commands, or to a put. Returns that replica and the third."""
+    """Let a put at the first replica lose to the commands `winner`, or else to another put. Returns the cluster, the
+    first replica and the third."""
     cluster = tagged_cluster("conflicts=lww", "w=1", "r=1")
     first, second, third = cluster.preference_list(RACED_KEY)[0]
     cluster.part(first)

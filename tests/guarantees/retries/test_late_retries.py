@@ -73,7 +73,7 @@ class PartitionedCluster(RedisCluster):
         return self.shown()
 
     def heal_until_they_meet(self) -> None:
-        """Stop as soon as a replica on the far side holds the writes of both."""
+        """Heal the partition, and run until a replica on the far side holds the writes of both sides."""
         self.heal()
         self.run_until(lambda: b"new" in self.bodies(KEY)[self.far[0] - 1], "the hint is delivered", step_ms=1)
 
@@ -109,7 +109,7 @@ def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str
 
 
 @pytest.mark.sources
-def test_a_node_that_does_not_store_replaced_operations_is_caught() -> None:
+def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> None:
     with caught("nodes-store-no-endings"):
         test_a_late_retry_does_not_revive_a_replaced_value("siblings", "replica")
 
@@ -368,7 +368,7 @@ class RandomHistory(PartitionedCluster):
         self.acknowledged, self.replaced, self.maybe_replaced = set(), set(), set()
         self.operation, self.has_deleted = 0, False
         self.retries, self.log = [], []
-        self.prefix = 0 if seed % 2 else 18  # Even seeds begin with a full list.
+        self.prefix = 0 if seed % 2 else 18  # Even seeds first fill the key's list of operation ids.
         for ports in self.ports.values():
             ports.skew_ms = 20_000 + self.rng.choice([0, 0, 5_000, 20_000])
 

@@ -197,7 +197,7 @@ def import_siblings(folder: Path, calls: Calls) -> Progress:
 def test_an_import_keeps_the_order_of_siblings_within_a_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str, last: int
 ) -> None:
-    """`last`: the reply after which it is killed, and run again through a node that has received none of its puts."""
+    """The importer is killed after `last` replies, and resumes through a node that has received none of its puts."""
     monkeypatch.setattr(retry, "DELAY_MIN_S", 0.0)
     for number, order in enumerate(ORDERS):
         cluster = SmallCluster()
@@ -219,7 +219,7 @@ def test_an_import_keeps_the_order_of_siblings_within_a_key(
         assert exported(cluster) == {b"k": VALUES if conflicts == "siblings" else VALUES[-1:]}
 
 
-def test_an_import_adds_a_newer_sibling_on_a_node_with_a_slow_clock_and_no_older_siblings(tmp_path: Path) -> None:
+def test_imported_siblings_keep_their_order_across_disconnected_nodes_with_skewed_clocks(tmp_path: Path) -> None:
     cluster = SmallCluster()
     cluster.ports[2].skew_ms = -400
     cluster.cut(1, 2)
@@ -261,7 +261,7 @@ def test_the_last_of_several_import_rows_with_the_same_key_wins(tmp_path: Path, 
     assert (journal.progress.imported, journal.progress.rejected) == (60 - rejected, rejected)
 
 
-# --- A resumed import leaves what clients have written since the interruption.
+# --- A resumed import keeps the writes that clients have made since the interruption.
 
 
 PLAIN = [b"changed", b"changed often", b"replaced without a context", b"deleted", b"untouched"]
@@ -318,7 +318,7 @@ def test_an_import_row_whose_operation_id_is_forgotten_is_reported_and_not_store
     monkeypatch.setattr(importer, "time", SimpleNamespace(time=lambda: cluster.world.now_ms / 1000))
     with pytest.raises(Killed):
         import_rows(tmp_path, Calls(cluster, last=1))
-    for operation in range(1, 100):  # Marked writes push the row's id out of the record.
+    for operation in range(1, 100):  # Writes marked as retries push the row's id out of the record.
         assert isinstance(cluster.put(1, b"changed", b"later", operation=operation, repeated=True), PutResult)
     cluster.world.run(181_000)  # The key keeps all retries for a while.
     cluster.pass_time_in_touch()

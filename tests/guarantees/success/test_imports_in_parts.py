@@ -98,7 +98,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
 
-def test_the_first_part_of_an_import_is_not_batched_with_a_new_collection() -> None:
+def test_an_imported_part_is_refused_if_its_key_was_recreated_in_the_batch_of_the_first_part() -> None:
     cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()

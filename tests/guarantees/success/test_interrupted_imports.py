@@ -51,7 +51,7 @@ def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
 @pytest.mark.parametrize("left_ms", [1_000, 100_000, 0], ids=["expired", "alive", "--bucket-ttl"])
-def test_an_import_skips_siblings_once_the_new_ttl_has_expired_earlier_ones(
+def test_a_resumed_import_skips_a_keys_last_siblings_if_its_first_ones_have_expired(
     tmp_path, monkeypatch, puts, left_ms
 ) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl=2)
@@ -174,7 +174,7 @@ def test_a_resumed_import_keeps_a_ttl_that_a_client_has_changed(
     assert (cluster.do("SCARD c:k"), cluster.do("PEXPIRETIME c:k")) == (100 * MEMBERS, expiry_ms)
 
 
-def test_an_import_can_resume_with_a_smaller_batch_that_ends_at_a_first_part(tmp_path, monkeypatch) -> None:
+def test_an_import_resumed_with_a_smaller_batch_size_completes_its_collection(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     body = write_line(b"a", [Value(b"v", "", 0)]) + in_parts(0, MEMBERS)
     cluster.interrupt(body, 4, 0, batch=4)
@@ -183,7 +183,9 @@ def test_an_import_can_resume_with_a_smaller_batch_that_ends_at_a_first_part(tmp
 
 
 @always_writable
-def test_a_resumed_import_ends_although_a_counter_was_incremented(tmp_path, monkeypatch, conflicts: str) -> None:
+def test_a_resumed_import_rejects_the_row_of_an_incremented_key_and_continues(
+    tmp_path, monkeypatch, conflicts: str
+) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
     body = b"".join(write_line(key, [Value(b"5", "", 0)]) for key in (b"k", b"last"))
     cluster.interrupt(body, 1, 0)

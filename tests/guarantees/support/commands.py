@@ -47,7 +47,7 @@ def add_members_command(command: str, prefix: str, count: int) -> str:
 
 
 def call_with_contexts(cluster: Any, node: int, number: int, lines: str) -> Any:
-    """`?` stands for the context of a read, and `!` for the reply to the command before."""
+    """Run commands, with `?` replaced by the context of a new read, and `!` by the previous command's reply."""
     reply = b""
     for line in on_numbered_key(number, lines).split("; "):
         if "?" in line:

@@ -51,7 +51,7 @@ def damaged_variants(content: bytes, tried_max: int) -> Iterator[tuple[str, byte
 HIGH_WATER_MARK = "engine.high-water-mark"
 """The name under which the store's shared-memory marker is listed among its files."""
 HIGH_WATER_MARK_BYTES = 40
-"""The store's path is appended to this command."""
+"""The number of bytes of the marker that are treated as its content."""
 
 
 def files_of(folder: Path) -> dict[str, bytes]:
@@ -90,8 +90,8 @@ def write_store_files(folder: Path, files: dict[str, bytes]) -> Path:
     return folder
 
 
-# Stores that a process has left without closing them. `STORE` has all kinds of files: tables of an incarnation that was
-# closed, a table and the log of one that was not, and a manifest that has grown meanwhile.
+# Programs that are killed with their store open. `STORE` leaves every kind of file: tables from a run that closed the
+# store, a table and the log from a run that did not, and a manifest that covers both runs.
 
 WRITES = 6
 STORE = f"""

@@ -54,7 +54,8 @@ class SlowLinks(RedisCluster):
             super().transmit(sender, target, message)
 
     def be_impatient(self, node: int) -> None:
-        """The node's increments stop waiting for a put before that put turns from the held links to a fallback."""
+        """Shorten the node's retry interval, so that its increments stop waiting for a held put before that put tries a
+        fallback."""
         self.nodes[node].coordinator.ports.options = replace(self.options, retry_ms=10)
 
     def release(self, sender: int, target: int) -> None:

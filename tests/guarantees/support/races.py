@@ -19,10 +19,10 @@ WRITES = {
     "HSET @ n 1": "HGET @ n",
     "SADD @ n": "SCARD @",
 }
-"""Each write of elements, and the read of its result."""
+"""Maps each command that writes an element to the command that reads its result."""
 PUTS = ["SET @ 100", "KV.PUT @ 100 OP #", "KV.DEL @ OP #", "KV.DEL @", "DEL @"]
 State = tuple[str, int] | None
-"""The write that suits the key's type, and the number that the key holds."""
+"""A key's state: the write command that matches its type, and the number that it holds. None if it is absent."""
 
 
 def apply_command(state: State, line: str) -> tuple[State, int | str]:

@@ -83,7 +83,7 @@ class Traffic:
         self._ask(lambda node, reply: node.get(request, reply), lambda result: self._on_read(key, before, result))
 
     def _on_read(self, key: bytes, before: list[bytes], result: GetResult | Failure) -> None:
-        """`before`: what had been acknowledged when the read began, without what was known to be replaced."""
+        """Check a read, then write. `before` has the values that were acknowledged, and not replaced, when it began."""
         if not isinstance(result, GetResult):
             self.failures.append(result)
             self._think()

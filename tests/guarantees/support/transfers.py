@@ -46,7 +46,8 @@ class TransferCluster(MembershipCluster):
         self.world.run(FORGET_AFTER_MS + 1_000)
 
     def tear(self, lost: Sequence[int] = EU, target: str = "b:y", arrives: str = "b:x") -> None:
-        """Only the members `lost` see a transfer. The others then get a later version of one key, and no hint."""
+        """Leave half a transfer: only the members `lost` store it, its debit then reaches the others through a later
+        write of `arrives`, and those members are lost."""
         cut_off(self, lost)
         self.transfer(target)
         for number in lost:

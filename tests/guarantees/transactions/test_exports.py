@@ -154,7 +154,7 @@ def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
 
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
-def test_the_primary_key_decides_the_intents_of_a_dead_coordinator(action: int, moved: int) -> None:
+def test_an_export_resolves_a_dead_coordinators_intents_from_the_primary_key(action: int, moved: int) -> None:
     """The transaction's primary key is in another bucket than the intent."""
     cluster = pair()
     cluster.interrupt(1, action)
@@ -175,7 +175,7 @@ def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
     assert len(json.loads(found[b"paged"])) == 2_999
 
 
-def test_a_commit_that_outlasts_the_export_pause_cannot_complete_between_the_snapshots() -> None:
+def test_an_export_snapshot_has_the_whole_of_a_commit_that_outlasts_the_pause() -> None:
     cluster = pair()
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
@@ -338,7 +338,7 @@ def test_exports_of_one_bucket_leave_snapshot_slots_for_other_buckets() -> None:
     assert values(cluster, 3, bucket="c") == {b"y": b"100"}
 
 
-def test_a_full_disk_releases_its_snapshots_but_can_still_be_exported() -> None:
+def test_a_node_with_a_full_disk_releases_old_snapshots_and_still_serves_new_exports() -> None:
     cluster = pair()
     number = open_snapshot(cluster, 1)
     for engine in cluster.engines.values():
@@ -382,11 +382,11 @@ def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between
     assert first[3] == 2 and cluster.client(node).call(*part) == first
 
 
-# --- The command.
+# --- The `quorate export` command.
 
 
 def export(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *arguments: str) -> Result:
-    """A transfer runs before each request."""
+    """Run `quorate export`, and commit a transfer before each of its requests."""
     cluster = TransactionCluster()
     cluster.client(1).call("MSET", "b:x", 100, "b:y", 100)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", properties, reply))

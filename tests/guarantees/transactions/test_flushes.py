@@ -36,7 +36,7 @@ def client_with(cluster, *rights):
 
 
 def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTERS, new_key="app:new-{}"):
-    """Each transaction also creates a key, which no earlier listing has."""
+    """Run `command` while a client sends transactions. Each also creates a key, which an earlier listing would miss."""
     writer, created = cluster.client(1), []
     writer.call("MSET", *[word for at in range(20) for word in (f"app:{at}", 1)])
 
@@ -218,7 +218,7 @@ def test_a_write_whose_outcome_a_flush_has_erased_does_not_keep_its_client_waiti
     async def do_nothing(self, members):
         pass
 
-    monkeypatch.setattr(LeaderPause, "everywhere", do_nothing)  # As at feature level 10.
+    monkeypatch.setattr(LeaderPause, "everywhere", do_nothing)  # Feature level 10 has no such pause.
     errors = [reply for reply in replies_during_flushes(TransactionCluster()) if isinstance(reply, ReplyError)]
     assert {str(error).split()[0] for error in errors} == {"UNKNOWN"}
 
@@ -240,7 +240,7 @@ def test_a_small_idle_database_is_flushed_without_a_ring_change(command, node):
 @pytest.mark.sample(3)
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("write", ["COPY b:k c:k", "RENAME b:k c:k", "MSET b:k 2 c:k 2"])
-def test_a_write_after_the_listing_of_a_small_database_is_flushed_too(node, write, monkeypatch):
+def test_a_flush_also_deletes_a_write_that_arrives_after_it_has_listed_the_keys(node, write, monkeypatch):
     cluster = TransactionCluster()
     writer, flusher, transactions = cluster.client(1), cluster.client(node), cluster.nodes[node].transactions()
     writer.call("SET", "b:k", 1)

@@ -148,7 +148,7 @@ def test_two_emptied_replicas_of_five_refuse_only_the_keys_that_they_share(
     assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
 
 
-def test_an_unused_cluster_file_does_not_hide_the_loss_of_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_disks_are_detected_even_if_the_cluster_file_claims_a_new_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, credited = torn_among_five()
     monkeypatch.setattr(small_cluster, "Node", lambda ports, **more: Node(ports, **{**more, "new_cluster": True}))
     start_empty(cluster, (1, 3))
@@ -374,7 +374,7 @@ def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remed
 
 
 def until_released(cluster: TransferCluster) -> None:
-    """No node warns at any time, and no note outlasts the filling."""
+    """Run until the emptied nodes are filled. Check that none warns, and that no record of the disk loss remains."""
 
     def filled() -> bool:
         assert not warned(cluster)
@@ -455,7 +455,7 @@ def test_a_bucket_is_blocked_if_all_replicas_are_emptied_and_former_ones_keep_so
 
     class KeyByKey(TransferCluster):
         def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-            if isinstance(message, HoldsTreesAsk):  # If their trees were confirmed, both keys would go at once.
+            if isinstance(message, HoldsTreesAsk):  # Confirmed trees would let both keys be dropped together.
                 message = replace(message, entries=[])
             super().transmit(sender, target, message)
 

@@ -126,7 +126,7 @@ def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
 
 
 @pytest.mark.extended
-def test_force_is_refused_if_a_region_loses_a_majority_but_not_a_minority() -> None:
+def test_force_is_refused_if_most_replicas_are_lost_and_accepted_if_only_a_minority_is() -> None:
     cluster = TransferCluster(3, ("",))
     cluster.tear((1, 3))
     assert buckets_named_in(cluster.force((1, 3))) == ["b"]
@@ -233,7 +233,7 @@ def test_force_names_all_buckets_once_the_limit_of_transaction_markers_is_exceed
 
 
 @pytest.mark.slow
-def test_the_redis_forms_of_force_and_leave_accept_a_remedy() -> None:
+def test_kv_force_and_kv_plan_validate_and_apply_the_option_to_delete_affected_buckets() -> None:
     cluster = TransferCluster()
     cluster.tear()
     force = ("KV.FORCE", '["n1", "n3", "n5"]')

@@ -113,7 +113,7 @@ def test_a_function_is_loaded_before_the_next_command_calls_it():
 
 
 @pytest.mark.parametrize("properties", [("conflicts=lww",), ("read_only=true",)])
-def test_reads_that_no_leader_orders_run_together_after_the_writes_before_them(properties):
+def test_pipelined_reads_without_a_leader_run_concurrently_and_see_earlier_writes(properties):
     cluster = redis_cluster()
     client = cluster.client(2)
     assert not isinstance(client.call("KV.BUCKET", "d", *properties), ReplyError)

@@ -164,7 +164,7 @@ def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_fa
     send_commit = story.transfer_until(COMMIT)
     reader = min(story.replicas(story.other))
     story.ask(lambda: story.table.command("SET", story.primary, "0"), reader)
-    story.ask(lambda: story.table.command("INCRBY", story.other, "0"), reader)  # It discards the intent.
+    story.ask(lambda: story.table.command("INCRBY", story.other, "0"), reader)  # This write discards the intent.
     story.black_out(story.replicas(story.primary))
     story.ask(lambda: story.table.command("GET", story.primary), reader)
     send_commit()

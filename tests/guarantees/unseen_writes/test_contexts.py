@@ -75,7 +75,8 @@ def test_endless_concurrent_writers_do_not_grow_the_record() -> None:
 
 
 def _race(source: str) -> tuple[MembershipCluster, Context]:
-    """Also returns the context of a client that has seen only `fast`. Since then, `slow` has replaced that."""
+    """Race the puts `fast` and `slow`. Returns the cluster, and the context of a client that saw `fast` before `slow`
+    replaced it."""
     cluster = strict_cluster(3)
     cluster.put(1, b"k", b"before", w=3)
     answers: list[Any] = []
@@ -103,7 +104,7 @@ def _race(source: str) -> tuple[MembershipCluster, Context]:
 @pytest.mark.every_case
 @pytest.mark.parametrize("source", ["get", "put", "range"])
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_write_keeps_a_value_that_was_already_replaced_when_its_writer_read(source: str, node: int) -> None:
+def test_a_write_keeps_an_unseen_value_that_has_replaced_the_value_that_its_writer_read(source: str, node: int) -> None:
     cluster, context = _race(source)
     assert isinstance(cluster.delete(node, b"k", context), PutResult)
     assert cluster.values(3, b"k", r=3) == [b"slow"]

@@ -22,7 +22,7 @@ from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_clust
 # --- A context from before the change is exact, or it is refused.
 
 
-# Before the read, after it, and the command that shows the key.
+# Each case: the writes before the context is read, the writes after that, and the command that reads the key.
 REWRITES = {
     "large hash": (f"{add_members_command('HSET', 'f', 200)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
     "hash without totals": (f"{add_members_command('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
@@ -48,7 +48,8 @@ def context_after(cluster: RedisCluster, lines: str, key: int = 0) -> str:
 
 
 def context_before_register(cluster: RedisCluster, conflicts: str, before: str, after: str) -> str:
-    """The key gets `after` as a register, and its bucket then has `conflicts` again."""
+    """Return a context read after `before`. Then convert the bucket to `conflicts=none`, run `after`, and convert
+    back."""
     context = context_after(cluster, before)
     convert(cluster, "none")
     call(cluster, after)
@@ -133,7 +134,8 @@ def test_a_context_from_before_a_conversion_to_conflicts_none_is_refused(conflic
     convert(cluster, "none")
     rewrite_all_kinds(cluster)
     convert(cluster, conflicts)
-    # A leader adds its own part to a sketch, so the part that was read can still be removed alone.
+    # HyperLogLogs are the exception: the leader writes a separate sketch, so the one that was read can still be
+    # removed.
     assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
     rewrite_all_kinds(cluster, only_last_command=True)
     assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
@@ -170,7 +172,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
     assert agreed_reply(cluster, "GET @") == b"8"
 
 
-def test_a_new_conflicts_none_bucket_does_not_affect_a_fallbacks_other_contexts() -> None:
+def test_a_fallback_still_accepts_contexts_after_another_bucket_gets_conflicts_none() -> None:
     cluster = tagged_cluster()
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
@@ -240,7 +242,7 @@ def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
 
 
 @always_writable
-def test_a_copied_hyperloglog_sketch_is_not_mistaken_for_the_sketch_of_a_register(conflicts: str) -> None:
+def test_an_old_context_does_not_delete_a_hyperloglog_that_was_renamed_onto_its_key(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
     assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
@@ -282,7 +284,7 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     cluster.come_back(home)
     cluster.heal(introduced=True)
     set_conflicts(cluster, "siblings")
-    # A change delivers its hints now, but one by an earlier release may have left them.
+    # A conversion now delivers all hints first, but one by an earlier release may have left this hint behind.
     cluster.cut(home, holder)
     hint = unpack_hint(stored_key, stored)
     cluster.nodes[holder].storage.hints.keep(home, split_hint_key(stored_key)[1], hint.body, hint.flags, 0)

@@ -33,7 +33,8 @@ def fields(count: int) -> str:
 
 
 def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
-    """The replies of `COPY @a @` and `other`, and of a later `read`, at each distance between the two."""
+    """Race `COPY @a @` with `other` at many delays. Returns each distinct triple of their replies and a later
+    `read`."""
     found = set()
     delays_ms = range(28 if cluster.link_ms else 16)
     for number, (delay_ms, node) in enumerate(product(delays_ms, (cluster.second, cluster.fallback))):
@@ -231,7 +232,7 @@ def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Sessi
 
 
 def saving(cluster: RedisCluster, number: int, value: bytes) -> Callable[[Session], Operation[bool]]:
-    """Reads the key now."""
+    """Return the console's operation that saves `value`, with a context that is read now."""
     key = b"{k}%d" % number
     seen = cluster.get(cluster.first, key).context
     return partial(entries.save_string, key=(b"b", key), value=value, content_type="text/csv", seen=seen)

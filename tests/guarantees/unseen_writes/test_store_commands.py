@@ -49,7 +49,8 @@ MERGING = [
     ("ZINCRBY @ 10 m; ZADD @d 1 m", HALVE, "ZINCRBY @ 100 m", ["m=56", "m=106"]),
     ("ZINCRBY @ 10 m; ZADD @d 1 m", "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
 ]
-"""What the keys hold, a store, a concurrent write, and the results of their two orders. They hold across partitions."""
+"""Each case: the initial keys, a store command, a concurrent write, and the allowed results, even across a
+partition."""
 ORDERED = [
     (SCORES, "ZINTERSTORE @ 2 @ @d", "ZREM @ m", [""]),
     (SCORES, HALVE, "ZREM @ k", ["m=6 n=2"]),
@@ -57,7 +58,7 @@ ORDERED = [
     (SCORES, HALVE, HALVE, ["k=5 m=4 n=3"]),
     (SETS, "ZUNIONSTORE @ 2 @ @d", "SREM @ a", ["b=2 c=1 e=1", "a=1 b=2 c=1 e=1"]),
 ]
-"""The same for writes that conflict unless one coordinator orders them."""
+"""More such cases, whose two writes conflict unless one coordinator orders them."""
 
 
 def short_members(cluster: Any, node: int, number: int) -> str:
@@ -71,7 +72,7 @@ def short_members(cluster: Any, node: int, number: int) -> str:
 
 
 def filled(creation: str, count: int) -> str:
-    """Both keys get `count` more members with low scores."""
+    """Extend the commands `creation` to add `count` more members, with score 0, to both keys."""
     score = "0 " if creation.startswith("Z") else ""
     members = " ".join(f"{score}x{number}" for number in range(count))
     return creation + "".join(f"; {'ZADD' if score else 'SADD'} {key} {members}" for key in ("@", "@d") if count)
@@ -172,7 +173,7 @@ def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: s
     assert (reply, store.finish(), short_members(cluster, cluster.first, 0)) == right
 
 
-def test_a_late_replacement_waits_for_the_store_command_that_holds_the_lock() -> None:
+def test_a_delayed_store_command_waits_for_the_one_that_holds_the_keys_lock() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     replacement = StalledStoreCommand(cluster, "ZUNIONSTORE @ 2 @ @")
@@ -319,7 +320,7 @@ def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key
 
 
 @pytest.mark.extended
-def test_a_target_that_expires_during_the_store_gets_all_of_the_other_sources() -> None:
+def test_sunionstore_keeps_the_other_sources_members_if_its_target_expires_meanwhile() -> None:
     cluster, found = tagged_cluster(), set()
     for number in range(1, 20):
         cluster.call(cluster.first, on_numbered_key(number, f"{SETS}; PEXPIRE @ {number}"))

@@ -5,7 +5,8 @@ from __future__ import annotations
 from tests.oracle.words import one_of
 
 WORDS = {"nonsense": one_of("", "x", " 1", "1_0", "nan", "inf")}
-"""Redis rounds large numbers with fractions to 64 bits, and Quorate does not, so they are left out."""
+"""Invalid increments. Large fractional numbers are left out, because Redis rounds them to 64 bits and Quorate does
+not."""
 COMMANDS = """
 INCR key
 INCR key

@@ -78,7 +78,7 @@ class Contents:
         nodes.run(release, "bucket", "set", "sessions", *(f"{k}={str(v).lower()}" for k, v in SESSIONS.items()))
 
     def renew(self, nodes: Deployment) -> None:
-        """Store the forms again that last only seconds. Call this just before a stop or a backup."""
+        """Rewrite the data that is kept for only a few seconds. Call this just before a stop or a backup."""
         for subject in self._subjects:
             subject.renew(nodes)
 
@@ -112,7 +112,7 @@ class Contents:
             subject.check(nodes, node)
 
     def check_backup(self, nodes: Deployment, folder: Path) -> None:
-        """`nodes` are a new cluster, which stays empty."""
+        """Check the backup in `folder`. `nodes` are a new cluster, which must stay empty."""
         nodes.run(CURRENT, "backup", "verify", folder)
         for subject in self._subjects:
             subject.check_backup(nodes, folder)

@@ -89,7 +89,7 @@ class PageLogs(StoredFeature):
         self.renew(nodes)
 
     def renew(self, nodes):
-        """Leaves new entries, which last five to ten seconds."""
+        """Write fresh entries to the logs, which keep them for only five to ten seconds."""
         self._rounds += 1
         with nodes.redis(1) as db:
             for bucket in KINDS:
@@ -106,7 +106,7 @@ class PageLogs(StoredFeature):
 
 @contextmanager
 def another_coordinator(nodes: Deployment, release: Release, key: str) -> Iterator[int]:
-    """Stops the first replica of `key`, and gives another node: only resets of other nodes' sums are recorded."""
+    """Stop the first replica of `key`, and yield the second. A node records resets only of other nodes' increments."""
     if nodes.running == [1]:
         yield 1
         return

@@ -24,10 +24,10 @@ class StoredFeature:
         raise NotImplementedError
 
     def renew(self, nodes: Deployment) -> None:
-        """Store the forms again that last only seconds."""
+        """Rewrite the data that is kept for only a few seconds."""
 
     def check_backup(self, nodes: Deployment, folder: Path) -> None:
-        """`nodes` are a new cluster, which stays empty."""
+        """Check the backup in `folder`. `nodes` are a new cluster, which must stay empty."""
 
     def check_changes(self, nodes: Deployment) -> None:
         """Check that the release's data can be changed."""
