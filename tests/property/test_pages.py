@@ -152,7 +152,7 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
     found, expected = got(paged, 0, now_ms), got(plain, 0, now_ms)
     is_paged = layout.is_paged(paged)
     assert (found.context, found.siblings, found.own_expiry_ms) == (
-        # Marks differ if paged.
+        # A paged read has no counter totals in its context, so the marks are not compared.
         replace(expected.context, marks=found.context.marks) if is_paged else expected.context,
         expected.siblings,
         expected.own_expiry_ms,
@@ -251,7 +251,7 @@ def test_a_prepared_page_merge_includes_a_write_that_arrived_meanwhile(first: tu
     incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
     list(precomputing(pages, base, incremental, rules, FANOUT))
     if (result := incremental.result) is not None:
-        # The same dot is taken.
+        # The prepared write cannot be adapted to a record in which its own dot is already used.
         assert not adapts(pages, incremental, written(pages, base, long, 1, 2, rules), rules, FANOUT)
         current = written(pages, base, other, 2, 2, rules)
         if adapts(pages, incremental, current, rules, FANOUT):
