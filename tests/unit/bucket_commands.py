@@ -51,7 +51,7 @@ def stored(cluster: MembershipCluster) -> int:
 
 
 def records_of(cluster: SmallCluster) -> list[RestoredRecord]:
-    """What a backup of all nodes has, merged."""
+    """Return the merged records that a backup of all nodes would contain."""
     cluster.apply_tails()
     streams = [
         sorted((key, unpack(key, stored)[2]) for (space, key), stored in engine.data.items() if space == Space.DATA)

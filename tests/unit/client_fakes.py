@@ -78,7 +78,7 @@ class _Session(asyncio.Protocol):
 
 
 class FakeNode:
-    """One node: `commands` lists what it was sent, `script` changes what it says."""
+    """A fake node. `commands` lists the commands that it received, and `script` overrides its replies."""
 
     def __init__(self, cluster: "FakeCluster", number: int) -> None:
         self.cluster = cluster
@@ -125,7 +125,7 @@ class FakeNode:
 
 
 class FakeCluster:
-    """`with FakeCluster(3) as cluster:`; `cluster.kill(i)` and `cluster.revive(i)` stop and restart a listener."""
+    """A cluster of fake nodes, used as a context manager. `kill(i)` and `revive(i)` stop and restart a listener."""
 
     def __init__(
         self,

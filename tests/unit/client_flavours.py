@@ -9,7 +9,7 @@ import quorate
 import quorate.aio
 
 PATIENT_MS = 20_000
-"""For tests that count requests. A client repeats a request after an eighth of its time limit."""
+"""A long timeout for tests that count requests, because a client retries after an eighth of its timeout."""
 
 
 class OnThread:

@@ -22,7 +22,7 @@ def session_of(cluster: SmallCluster, node: int) -> Session:
 
 
 class ClusterClient:
-    """One connection."""
+    """A Redis client with one connection to a node."""
 
     def __init__(self, cluster: SmallCluster, server: RespServer) -> None:
         self._cluster = cluster
@@ -34,7 +34,7 @@ class ClusterClient:
         self._connection.data_received(command(*map(str, arguments)))
 
     def receive(self) -> Any:
-        """The next reply."""
+        """Wait for the next reply, and return it."""
         for _ in range(REPLY_MS_MAX):
             if self._transport.written:
                 [reply] = parse_replies(b"".join(self._transport.written))

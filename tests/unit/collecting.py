@@ -1,4 +1,4 @@
-"""Small clusters in which something is deleted, and sweeps that tests start themselves."""
+"""Helpers that delete keys in small clusters, and run tombstone sweeps on demand."""
 
 from __future__ import annotations
 

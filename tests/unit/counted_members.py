@@ -17,7 +17,7 @@ SIZE = 600
 
 
 def count(cluster: MembershipCluster, node: int, numbers: range, amount: int) -> None:
-    """ZINCRBY, as if it were forwarded: `node` coordinates it."""
+    """Run ZINCRBY as a forwarded request, so that `node` coordinates it."""
     changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, score_of(amount)) for number in numbers])
     request = PutRequest(b"b", b"k", changes=changes)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000)), PutResult)
@@ -43,7 +43,7 @@ def do(cluster: MembershipCluster, node: int, line: str) -> Any:
 
 
 def forget(cluster: MembershipCluster, node: int) -> None:
-    """Drop the writes and their hints, as if they had never arrived."""
+    """Erase the key and its hints from `node`, as if its writes had never arrived there."""
     key, engine = cluster.nodes[node].pages(b"b", b"k").key, cluster.engines[node]
     cluster.kill(node)
     engine.data = {place: value for place, value in engine.data.items() if key not in place[1]}
@@ -52,6 +52,6 @@ def forget(cluster: MembershipCluster, node: int) -> None:
 
 
 def intercept(cluster: MembershipCluster, passes: Callable[[int, PeerMessage], bool]) -> None:
-    """`passes` gets the sender and each message."""
+    """Drop every message for which `passes(sender, message)` is false."""
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, one: transmit(sender, target, one) if passes(sender, one) else None

@@ -16,7 +16,7 @@ TIMEOUT_MS = 1_000
 
 
 def change(cluster: SmallCluster, node: int, *changes: Change, key: bytes = b"k", **more: Any) -> Any:
-    """As if another node had forwarded it, so that `node` coordinates the write if it is a replica."""
+    """Send the changes as a forwarded request, so that `node` coordinates the write if it is a replica."""
     request = PutRequest(b"b", key, changes=changes, **more)
     remaining_ms = TIMEOUT_MS if node in cluster.preference_list(key)[0] else 0
     result = cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, remaining_ms))
@@ -70,7 +70,7 @@ def stored(cluster: SmallCluster, node: int = 1) -> Record:
 
 
 def increment_through(cluster: SmallCluster, *nodes: int) -> list[Any]:
-    """One INCR through each of these nodes, all at once."""
+    """Send one INCR through each of these nodes, concurrently."""
     results: list[Any] = []
     for node in nodes:
         cluster.nodes[node].put(PutRequest(b"b", b"k", changes=(increment(),)), results.append)

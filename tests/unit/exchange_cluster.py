@@ -51,7 +51,7 @@ def damage(cluster: SmallCluster, number: int, key: bytes) -> None:
 
 
 def exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeFigures:
-    """One exchange, run to its end."""
+    """Run one exchange to its end, and return its figures."""
     return start_exchange(cluster, node, peer, bucket).finish()
 
 
@@ -80,7 +80,7 @@ def start_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = 
 
 
 def held(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:
-    """Storage key → body of all that node `number` has on its disk; raises `DamagedRecord`."""
+    """Return the body of each record on the disk of node `number`, by storage key. Raises `DamagedRecord`."""
     cluster.nodes[number].storage.commits.flush()
     data = cluster.engines[number].data
     return {key: unpack(key, stored)[2] for (space, key), stored in sorted(data.items()) if space == Space.DATA}

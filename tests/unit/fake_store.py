@@ -53,7 +53,7 @@ PARTITIONS = 64
 
 
 class FakeClock:
-    """Both clocks, moved by hand."""
+    """A wall clock and a monotonic clock that the test advances."""
 
     def __init__(self) -> None:
         self.wall = 1_700_000_000_000
@@ -75,7 +75,7 @@ class FakeTimer:
 
 
 class FakeScheduler:
-    """Turns of a loop, taken by hand."""
+    """A scheduler whose callbacks run only when the test asks."""
 
     def __init__(self) -> None:
         self.soon: list[Callable[[], None]] = []
@@ -154,7 +154,7 @@ class FakeData:
         self.records: dict[tuple[bytes, bytes], Record] = {}
         self.buckets = BucketTable()
         self.becoming: BucketTable | None = None
-        """What buckets declare when a plan has ended."""
+        """The bucket settings that will apply once the current plan has ended."""
         self.down: set[int] = set()
         self.plan: str | None = None
         self.candidates: list[str] = []
@@ -210,7 +210,7 @@ class FakeSnapshots:
 
 
 class FakeWatch:
-    """It never wakes its waiter, who then reads again when its timer fires."""
+    """A watch that never fires, so the waiting client reads again only when its timer does."""
 
     def wait(self, seen: Context, since_ms: int) -> None:
         pass
@@ -248,7 +248,7 @@ class FakeTransactions:
         """No program is ever sent."""
 
     def read_speculatively(self, key: Any) -> None:
-        """A get follows."""
+        """Return no speculative value, so that the caller sends a get."""
 
     def reserve(self, key: Any, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[None], None]) -> None:
         reply(None)
@@ -450,7 +450,7 @@ class FakeStore:
     serves = True
 
     def begin_move(self, source: tuple[bytes, bytes], target: tuple[bytes, bytes]) -> None:
-        """Like a cluster with one region."""
+        """Do nothing, as in a cluster with one region."""
 
     def history_bounds(self, bucket: bytes, key: bytes) -> HistoryBounds:
         return HistoryBounds(GRACE_DEFAULT_MS, CLOCK_SKEW_MAX_MS, True)

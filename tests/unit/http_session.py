@@ -1,4 +1,4 @@
-"""An `HttpServer` over a `FakeStore`, on a loopback socket; time is moved by hand."""
+"""An `HttpServer` over a `FakeStore`, on a loopback socket, with a clock that the test advances."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Session:
         self.port = 0
         self.client: aiohttp.ClientSession
         self._writers: list[asyncio.StreamWriter] = []
-        """A connection ends with its writer."""
+        """Keeps the writers alive, because dropping one closes its connection."""
 
     async def ask(self, method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Reply:
         """Send one request, with `path` as its unmodified target."""

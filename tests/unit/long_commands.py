@@ -51,7 +51,7 @@ def while_running(cluster: SmallCluster, redis: ClusterClient, *words: Any) -> I
 
 
 def coordinated(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
-    """As if the request had been forwarded, so that this replica coordinates it."""
+    """Send the put as a forwarded request, so that this replica coordinates it."""
     return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 2_000))
 
 

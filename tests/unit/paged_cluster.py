@@ -59,7 +59,8 @@ def entries_of(cluster: SmallCluster, node: int) -> list[bytes]:
 
 
 def busy_hash(conflicts: Conflicts, size: int = 3, **more) -> tuple[SmallCluster, list[int]]:
-    """b:k has 200 fields and a log on each replica. Also returns the replicas, the coordinator first."""
+    """Return a cluster in which b:k has 200 fields and a page log on each replica, and the replicas, coordinator
+    first."""
     cluster = cluster_of(conflicts, size, fanout=4, **more)
     replicas = cluster.preference_list(b"k")[0]
     client(cluster, replicas[0]).call("HSET", "b:k", *fields(range(200)))

@@ -64,7 +64,7 @@ def begin_fault(cluster: RedisCluster, rng: random.Random, node: int, idle: list
 
 
 def work_through_faults(cluster: RedisCluster, seed: int, take: str) -> list[Any]:
-    """Workers take until the faults end. Returns their replies."""
+    """Let workers run the command `take` until the faults end. Returns their replies."""
     rng = random.Random(seed)
     idle = rng.sample(cluster.preference_list(b"{k}")[0], rng.choice((0, 1, 1, 2)))
     nodes = [node for node in cluster.nodes if node not in idle] * 2
@@ -107,7 +107,8 @@ def faults_of(cluster: RedisCluster, origin: int) -> dict[str, tuple[Callable[[]
 
 
 def change_after_each_prepare(cluster: RedisCluster, changes: int, is_dropped: Callable[[Any], bool]) -> list[Any]:
-    """The value is the number of changes so far. Returns the notices."""
+    """Overwrite the key with a running count after each of the first `changes` prepares. Returns the prepare
+    messages."""
     cluster.call(cluster.first, on_key("SET @ 0"))
     transmit, notices = cluster.transmit, []
 

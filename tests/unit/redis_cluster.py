@@ -15,7 +15,7 @@ EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 
 
 class RedisCluster(MembershipCluster):
-    """`first` coordinates the changes of `b:k`. `second` is another of its replicas."""
+    """A cluster in which node `first` coordinates the changes of `b:k`, and `second` is another of its replicas."""
 
     def __init__(self, *properties: str, size: int = 4, anti_entropy: bool = True, **more: Any):
         super().__init__(size, anti_entropy=anti_entropy, **more)
@@ -90,7 +90,7 @@ def race(cluster: RedisCluster, *sent: tuple[int, int, str]) -> list[Any]:
 
 
 def write_on_both_sides(cluster: RedisCluster, cases: list[tuple[str, str, str]], wait_ms: int = 0) -> None:
-    """For each key: commands before a partition, on one side, and `wait_ms` later on the other."""
+    """For each key, run commands before a partition, then on one side, and `wait_ms` later on the other side."""
     for step, node in enumerate((cluster.first, cluster.first, cluster.second)):
         for number, case in enumerate(cases):
             assert not isinstance(cluster.call(node, on_numbered_key(number, case[step])), Exception), case
@@ -109,7 +109,7 @@ def send(cluster: MembershipCluster, node: int, line: str) -> Session:
 
 
 def cut_between_coordinators(cluster: RedisCluster) -> None:
-    """`first` and `second` both coordinate, and both reach the third replica."""
+    """Cut the link between `first` and `second`, so that both coordinate. Both still reach the third replica."""
     cluster.cut(cluster.first, cluster.second)
     cluster.world.run(10)
 

@@ -116,7 +116,8 @@ class Wire:
 
 
 class SmallCluster:
-    """`nodes[number]`, numbers from 1. To disturb messages, set `drops`, `holds`, `postpones` or `link_ms`."""
+    """A cluster whose `nodes` are numbered from 1. To disturb messages, set `drops`, `holds`, `postpones` or
+    `link_ms`."""
 
     reply_limit_ms = 2_000
     """How long `call` waits for a reply."""
@@ -134,8 +135,8 @@ class SmallCluster:
         drops: Rule = no_messages,
         postpones: Rule = no_messages,
     ) -> None:
-        """`anti_entropy` false: nodes compare with each other only when a test makes them, or a plan does. `regions`:
-        those of the members, in turn. `places`: where members are, if they are not all in one place (`ONE_WAY_MS`)."""
+        """Without `anti_entropy`, nodes compare replicas only when a test or a plan asks. `regions` are assigned to the
+        members in turn. `places` gives members different locations (see `ONE_WAY_MS`)."""
         self.world = World()
         members = [member(number, regions[(number - 1) % len(regions)]) for number in range(1, size + 1)]
         self.ring: StagedRing = _first_ring(tuple(members), partitions)
@@ -156,7 +157,7 @@ class SmallCluster:
         self.muted: set[int] = set()
         """Members that are connected and never answer (as if stopped by a signal)."""
         self.heard_ms: dict[tuple[int, int], float] = {}
-        """(listener, speaker) → when the latest message came."""
+        """Maps (receiver, sender) to the arrival time of the latest message."""
         self.talking: set[int] = set()
         """Members whose traffic keeps arriving, even if their answers are lost."""
         self.sent: list[tuple[int, int, PeerMessage]] = []
@@ -274,7 +275,7 @@ class SmallCluster:
                     self.nodes[other].on_introduced(one)
 
     def join(self, number: int, newborn: bool = False) -> None:
-        """Boot a node that was killed, and connect it with all that run and are not cut off, as a transport would."""
+        """Boot a killed node, and connect it with all running nodes that are not cut off, as a transport would."""
         self.boot(number, newborn)
         for other in list(self.nodes):
             if other != number:

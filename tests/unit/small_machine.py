@@ -19,7 +19,7 @@ from quorate_testing.sim.machine.slow_reads import SlowReads
 START_MS = 1_800_000_000_000
 """The wall clock when a test begins."""
 CLOSED = (Space.META, b"\xff closed")
-"""Where an engine notes that it was closed properly. A copy of its data has that as well."""
+"""The key under which an engine records a clean close. A copy of its data includes the key."""
 _AFTER_ALL_KEYS = b"\xff" * 64
 
 Place = tuple[Space, bytes]

@@ -84,7 +84,7 @@ class TableCluster(MembershipCluster):
     def send(
         self, operation: str, request: Any, node: int = 1, account: Account = EVERYTHING, attempt: Attempt | None = None
     ) -> list[service.Reply]:
-        """Returns a list that gets the reply."""
+        """Send a request, and return a list that will receive the reply."""
         database, catalog = self.parts(node)
         target = next((name for name in service.OPERATIONS if name.endswith(f".{operation}")), operation)
         body = request if isinstance(request, bytes) else json.dumps(request).encode()
@@ -129,7 +129,7 @@ class TableCluster(MembershipCluster):
         return found
 
     def keep_up(self) -> None:
-        """One round of background work on every node."""
+        """Run one round of background work on every node."""
         for node in [number for number in self.nodes if self.ports[number].alive]:
             ended: list[None] = []
             steps.run(Upkeep(self.nodes[node], *self.parts(node)).round(), ended.append)

@@ -20,7 +20,7 @@ TRANSFER = [("DECRBY", "b:x", 3), ("INCRBY", "c:y", 3)]
 
 
 class Client:
-    """One connection. `send` does not wait."""
+    """A client connection whose `send` does not wait for the reply."""
 
     def __init__(self, cluster: TransactionCluster, node: int) -> None:
         self._cluster = cluster

@@ -12,7 +12,7 @@ from quorate.storage.envelope import unpack
 
 
 def digests_in(engine: Engine) -> dict[bytes, int]:
-    """Storage key → digest of every record that is whole."""
+    """Return the digest of every intact record, by storage key."""
     found = {}
     for key, stored in engine.scan(Space.DATA, b"", b"\xff\xff"):
         try:

@@ -1,4 +1,4 @@
-"""Damage to the files of a store."""
+"""Helpers that damage the files of a store."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from quorate.adapters.transport.roster import SeedAddresses
 PLACES = ["a:1", "b:1", "c:1"]
 
 
-def test_every_second_dial_attempt_tries_the_next_address() -> None:
+def test_dial_attempts_alternate_between_the_ring_address_and_the_next_seed_address() -> None:
     meeting = SeedAddresses(PLACES)
     tried = [meeting.next(1, failures, ()) for failures in range(8)]
     assert tried[::2] == [""] * 4, "the ring may be right"

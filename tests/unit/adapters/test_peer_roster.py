@@ -29,7 +29,7 @@ def test_members_are_admitted_under_their_own_id_only() -> None:
     assert not made.admits(msgspec.structs.replace(MEMBERS[1], id="ab" * 16))
 
 
-def test_a_peer_outside_the_ring_needs_a_new_number_and_must_not_have_been_removed() -> None:
+def test_a_peer_outside_the_ring_is_admitted_only_with_a_new_number_and_an_id_that_was_never_removed() -> None:
     made = roster()
     made.change(MEMBERS, gone(5), [])
     assert made.admits(make_member(6))
@@ -38,7 +38,7 @@ def test_a_peer_outside_the_ring_needs_a_new_number_and_must_not_have_been_remov
     assert not made.admits(msgspec.structs.replace(make_member(6), id=member_id(5)))
 
 
-def test_a_node_outside_the_ring_counts_itself_as_a_known_peer() -> None:
+def test_a_node_outside_the_ring_admits_only_newcomers_numbered_above_itself() -> None:
     made = Roster(7)
     made.change(MEMBERS, [], [])
     assert made.own is None and not made.admits(make_member(6)) and made.admits(make_member(8))

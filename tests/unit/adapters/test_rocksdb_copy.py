@@ -61,7 +61,7 @@ def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp
     before = []
     try:
         for number in range(COPIES):
-            while before and written == before[-1]:  # The writer may have had no processor during a whole copy.
+            while before and written == before[-1]:  # The writer may not have been scheduled during a whole copy.
                 assert wrote.wait(60)
                 wrote.clear()
             before.append(written)
@@ -78,7 +78,7 @@ def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp
 def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By then, the log's data is in a table file that the copied manifest does not list."""
+    """Once the log is deleted, its data is in a table file that the copied manifest does not list."""
     engine.write([(Space.DATA, bytes(8), b"v")])
     logs = list((tmp_path / "store" / "rocksdb").glob("*.log"))
     copy_file = shutil.copyfile
@@ -129,7 +129,7 @@ def test_a_backup_copy_leaves_out_table_files_that_are_not_needed(engine: RocksD
 def test_a_copy_needs_no_folder_for_temporary_files(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A container with a read-only file system has no such folder."""
+    """A container with a read-only file system has no folder for temporary files."""
     monkeypatch.setenv("TMPDIR", "/proc")
     python = tmp_path / "python"
     python.write_text(f"""#!/bin/sh\n[ "$TMPDIR" = "{tmp_path}" ] && exec {sys.executable} "$@"\n""")

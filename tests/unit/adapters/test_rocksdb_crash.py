@@ -1,4 +1,4 @@
-"""What RocksDB's adapter finds after its process, or its machine, went down."""
+"""What the RocksDB adapter recovers and reports after its process or its machine has crashed."""
 
 from __future__ import annotations
 
@@ -91,7 +91,9 @@ def test_a_killed_process_loses_nothing_that_was_written(tmp_path: Path, loop: a
 
 
 @pytest.mark.extended
-def test_an_unclean_stop_of_the_machine_may_have_lost_writes(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_an_unclean_stop_of_the_machine_is_reported_as_possible_data_loss(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop
+) -> None:
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
     engine = open_engine(tmp_path / "n1", loop)
@@ -153,7 +155,8 @@ def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
 def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
-    """A node that stops, even cleanly, before it has acted on the report gets the report again."""
+    """A node that stops, even cleanly, before it has handled the possible data loss is warned again at its next
+    start."""
     write_and_be_killed(tmp_path / "n1")
     pretend_reboot(tmp_path / "n1")
     open_engine(tmp_path / "n1", loop).close()
@@ -169,7 +172,9 @@ def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("damage", ["flip", "cut", "flip-last"])
-def test_a_torn_log_gives_a_prefix_of_the_writes(tmp_path: Path, loop: asyncio.AbstractEventLoop, damage: str) -> None:
+def test_recovery_from_a_torn_log_keeps_a_prefix_of_the_writes(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop, damage: str
+) -> None:
     """Whatever the log looks like, the node starts, returns no wrong value, and learns that writes are missing."""
     write_and_be_killed(tmp_path / "n1")
     log = newest_log(tmp_path / "n1")
@@ -242,10 +247,10 @@ def restore_copy(path: Path, copy: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["moved elsewhere", "put back"])
-def test_a_copy_of_a_store_in_use_may_have_lost_writes(
+def test_a_copy_of_a_running_store_is_reported_as_possibly_missing_writes(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, how: str
 ) -> None:
-    """The copy's files are intact and consistent with each other."""
+    """The copy must be detected although its files are intact and consistent with each other."""
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
     sync(engine, loop)

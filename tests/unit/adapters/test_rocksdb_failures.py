@@ -150,7 +150,7 @@ class FailingOnce:
 def test_a_sync_failure_is_permanent_and_is_remembered_after_a_restart(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file that failed to sync once may claim success later, which must not be passed on."""
+    """After a failed sync, a later sync of the file may claim success. The engine must still report the failure."""
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
     disk = FailingOnce(engine._database)

@@ -54,7 +54,7 @@ class LogSyncFixture:
         timer.cancel()
 
     async def _turned(self) -> None:
-        """One turn of the loop."""
+        """Wait for one turn of the event loop."""
 
 
 @pytest.fixture

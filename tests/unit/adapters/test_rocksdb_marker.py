@@ -43,8 +43,10 @@ def test_a_marker_with_a_flipped_byte_or_truncation_is_ignored(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("call", ["write", "fsync"])
-def test_a_full_disk_leaves_the_old_marker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
-    """ENOSPC at every step before the rename."""
+def test_a_marker_write_that_fails_on_a_full_disk_leaves_the_old_marker_intact(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    """Each step before the rename fails with ENOSPC in turn."""
     write_marker(tmp_path, OPEN)
 
     def full(*_arguments: object) -> int:
@@ -58,7 +60,9 @@ def test_a_full_disk_leaves_the_old_marker(tmp_path: Path, monkeypatch: pytest.M
     assert [file.name for file in tmp_path.iterdir()] == [MARKER_NAME]
 
 
-def test_the_content_is_synced_before_the_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_marker_file_is_synced_before_it_is_renamed_into_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     events: list[str] = []
     real_sync, real_replace = os.fsync, Path.replace
 
@@ -76,7 +80,9 @@ def test_the_content_is_synced_before_the_rename(tmp_path: Path, monkeypatch: py
     assert events == [f"sync .{MARKER_NAME}.{os.getpid()}.new", "rename", f"sync {tmp_path.name}"]
 
 
-def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_marker_file_is_written_completely_despite_partial_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     real_write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, content: real_write(descriptor, content[:5]))
     write_marker(tmp_path, CLOSED)

@@ -24,7 +24,7 @@ def key(number: int) -> bytes:
 
 
 def open_engine(path: Path) -> RocksDbEngine:
-    """With a cache that is smaller than a bloom filter for all keys."""
+    """Open an engine whose cache is smaller than a bloom filter for all keys."""
     return RocksDbEngine(path, lambda call: call(), block_cache_bytes=64 * KIB)
 
 
@@ -38,8 +38,8 @@ def bytes_read() -> int:
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="the kernel does not count what a process reads")
 @pytest.mark.parametrize("wanted", [key, lambda number: key(number) + b"absent"], ids=["present", "absent"])
 def test_a_read_does_not_load_the_whole_filter_of_a_file(tmp_path: Path, wanted: Callable[[int], bytes]) -> None:
-    """One million small keys in one file have a filter of 1.25 MB, more than a shard of the cache holds: it was read
-    again for each get, until the nodes could not answer in time."""
+    """One million small keys in one file have a filter of 1.25 MB, more than a cache shard holds. Reading that filter
+    again for each get would make the nodes time out."""
     engine = open_engine(tmp_path)
     for first in range(0, KEYS, 1000):
         engine.write([(Space.DATA, key(number), b"v" * 32) for number in range(first, first + 1000)])

@@ -29,7 +29,7 @@ LAYERS: list[dict[bytes, bytes | None]] = [
     {**{key: NOISE.randbytes(100) for key in KEYS[::2]}, **dict.fromkeys(KEYS[::10])},
     {key: NOISE.randbytes(100) for key in KEYS[::7]},
 ]
-"""One table each, the oldest first. The second replaces and deletes keys of the first."""
+"""The contents of each table file, oldest first. The second file replaces and deletes keys of the first."""
 LATEST = {key: value for key, value in (LAYERS[0] | LAYERS[1] | LAYERS[2]).items() if value is not None}
 
 

@@ -104,7 +104,7 @@ def test_a_torn_log_keeps_a_prefix_of_whole_batches(survivors: int) -> None:
     assert heir.unsynced_batches == 0, "what was found on the disk stays there"
 
 
-def test_a_sync_covers_what_was_written_before_it_was_asked_for() -> None:
+def test_a_sync_covers_the_writes_made_before_it_was_requested() -> None:
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler, sync_delay_ms=5.0)
     put(engine, b"before")
@@ -117,7 +117,7 @@ def test_a_sync_covers_what_was_written_before_it_was_asked_for() -> None:
     assert keys(engine.crash(lose_unsynced=True)) == [b"before"]
 
 
-def test_two_overlapping_syncs_never_make_more_durable_than_they_cover() -> None:
+def test_overlapping_syncs_do_not_make_a_later_write_durable() -> None:
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     put(engine, b"1")
@@ -159,7 +159,7 @@ def test_a_clean_stop_makes_everything_durable() -> None:
     assert len(keys(heir.crash(lose_unsynced=True))) == 6
 
 
-def test_a_crash_after_a_clean_stop_counts_as_a_crash() -> None:
+def test_a_crash_after_a_clean_stop_is_reported_as_a_clean_stop() -> None:
     engine, _ = with_five_batches()
     engine.close()
     assert engine.crash(lose_unsynced=True).report.clean

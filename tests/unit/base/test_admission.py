@@ -36,7 +36,7 @@ def test_a_retry_budget_accumulates_no_more_than_its_maximum() -> None:
 
 
 class Load:
-    """Windows of foreground requests over a controller, with background work that always wants more."""
+    """Feeds windows of client requests to the admission controller, while background work asks for all it can get."""
 
     def __init__(self) -> None:
         self.now_ms = 0.0
@@ -127,7 +127,7 @@ def test_the_throttles_history_and_samples_are_bounded() -> None:
     assert len(load.admission._samples) <= 512
 
 
-def test_a_token_grant_exceeds_neither_the_request_nor_one_burst_after_a_long_pause() -> None:
+def test_a_token_grant_is_capped_by_the_requested_amount_and_by_one_burst() -> None:
     admission = BackgroundAdmission(0.0)
     assert admission.take(0, 3_600_000.0) == 0
     assert admission.take(3, 3_600_000.0) == 3
@@ -137,7 +137,7 @@ def test_a_token_grant_exceeds_neither_the_request_nor_one_burst_after_a_long_pa
 
 
 def serve(limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight: int, requests: int = 50) -> float:
-    """One window of requests; returns when it ended."""
+    """Serve one window of requests, and return the time at which it ended."""
     end_ms = begin_ms + LIMIT_WINDOW_MS
     for index in range(requests):
         limit.on_done(latency_ms, begin_ms if index < requests - 1 else end_ms, in_flight)

@@ -1,4 +1,4 @@
-"""The loops that stand in for methods of `bytes` agree with them."""
+"""The loops that replace methods of `bytes` give the same results as those methods."""
 
 from __future__ import annotations
 

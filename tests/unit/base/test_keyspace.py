@@ -71,7 +71,7 @@ def test_slots_match_the_crc_definition(name: bytes) -> None:
         # Keys of the default bucket that would otherwise be in another one.
         (b"default:carts:alice", b"default", b"carts:alice"),
         (b"default:default:carts:alice", b"default", b"default:carts:alice"),
-        # `default:` before anything else is part of the key: `alice` has a name already.
+        # In all other names, `default:` is part of the key, because the key `alice` is already named `alice`.
         (b"default:alice", b"default", b"default:alice"),
         (b"default:", b"default", b"default:"),
         (b"default::1:alice", b"default", b"default::1:alice"),
@@ -89,7 +89,7 @@ parts = st.sampled_from(
     [b"", b"default", b"default:", b"carts", b"a", b"1", b":", b"\x00", b"{", b"}", b"b" * 64, b"b" * 65]
 )
 tricky = st.lists(parts | st.binary(max_size=3), max_size=8).map(b":".join)
-"""Colons, `default` and the limits of bucket names, in any order."""
+"""Random key names made of colons, `default`, and bucket names at their limits."""
 names = tricky | st.binary(max_size=KEY_BYTES_MAX)
 
 
@@ -123,7 +123,7 @@ def test_a_storage_key_decodes_to_its_parts(partition: int, bucket: bytes, key: 
 @examples(30)
 @given(st.tuples(st.integers(0, SLOTS - 1), buckets, keys), st.tuples(st.integers(0, SLOTS - 1), buckets, keys))
 def test_storage_keys_sort_by_partition_first(a: tuple[int, bytes, bytes], b: tuple[int, bytes, bytes]) -> None:
-    """A partition is one contiguous range, and two places never share a storage key."""
+    """A partition is one contiguous range, and two different keys never share a storage key."""
     if a[0] < b[0]:
         assert storage_key(*a) < storage_key(*b)
     assert (storage_key(*a) == storage_key(*b)) == (a == b)

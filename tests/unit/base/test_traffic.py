@@ -10,7 +10,7 @@ REQUESTS = 50_000
 
 
 def run_five_seconds(traffic: Traffic, number: int, hot_every: int) -> int:
-    """Five seconds of requests; returns how many were sampled."""
+    """Simulate five seconds of requests, and return how many were sampled."""
     samples = 0
     for request in range(REQUESTS):
         traffic.countdown -= 1

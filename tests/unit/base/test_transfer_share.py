@@ -35,7 +35,7 @@ def test_a_transfer_does_not_back_off_for_long_after_its_node_was_paused() -> No
     assert share.rest_ms(60_000) <= 20 * STEP_COUNTED_MAX_MS
 
 
-def test_transfers_slow_down_while_the_disk_is_behind() -> None:
+def test_transfers_slow_down_while_the_disk_has_a_write_backlog() -> None:
     share = TransferShare()
     share.disk_is_behind = True
     assert busy_percentage(share, 1.0, 100) == pytest.approx(100 / (1 + DISK_REST_MS), rel=0.02)

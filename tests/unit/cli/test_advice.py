@@ -1,4 +1,4 @@
-"""Messages about lost nodes name commands that work: the tests run them."""
+"""The commands that messages about lost nodes suggest must work, so these tests run them."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def awaited(cluster: MembershipCluster) -> dict[str, Any]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("stopped", [True, False])
 @pytest.mark.parametrize("kind", ["replace", "force"])
-def test_the_advice_after_a_refused_leave_works(kind: str, stopped: bool) -> None:
+def test_the_commands_suggested_after_a_refused_leave_succeed(kind: str, stopped: bool) -> None:
     cluster = without(3, 3)
     text = refusal(cluster, MembershipChange("leave", "n3", stopped=stopped))
     assert "n=3 needs 3 nodes, and only 2 would remain" in text
@@ -95,7 +95,7 @@ def test_the_advice_after_a_refused_leave_works(kind: str, stopped: bool) -> Non
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replace", "force"])
-def test_the_advice_works_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
+def test_the_suggested_commands_succeed_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
     cluster = without(3, 3)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(DEFAULTS, {"n": "2"}, reply)), Admin)
     follow(cluster, blocked(cluster), kind)
@@ -103,7 +103,7 @@ def test_the_advice_works_if_lowering_n_waits_for_a_dead_node(kind: str) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["leave", "force"])
-def test_the_advice_works_if_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
+def test_the_suggested_commands_succeed_if_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
     cluster = without(5, 4, 5)
     if how == "leave":
         cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
@@ -113,14 +113,14 @@ def test_the_advice_works_if_only_one_of_two_dead_nodes_is_removed(how: str) -> 
 
 
 @pytest.mark.extended
-def test_the_advice_works_if_a_plan_would_wait_for_two_dead_nodes() -> None:
+def test_the_suggested_commands_succeed_if_a_plan_would_wait_for_two_dead_nodes() -> None:
     cluster = without(5, 4, 5)
     (warning,) = cluster.plan(1, MembershipChange("leave", "n4"))["warnings"]
     follow(cluster, warning)
 
 
 @pytest.mark.slow
-def test_the_advice_works_if_a_plan_can_no_longer_be_aborted() -> None:
+def test_the_suggested_commands_succeed_if_a_plan_can_no_longer_be_aborted() -> None:
     cluster = MembershipCluster(6, partitions=64)
     cluster.stock()
     cluster.in_haste = False
@@ -139,7 +139,9 @@ def test_the_advice_works_if_a_plan_can_no_longer_be_aborted() -> None:
     ("size", "dead", "kind"),
     [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (5, [4, 5], ANY)],
 )
-def test_the_advice_of_status_works_if_tombstones_wait_for_dead_nodes(size: int, dead: list[int], kind: str) -> None:
+def test_the_commands_that_status_suggests_succeed_if_tombstones_wait_for_dead_nodes(
+    size: int, dead: list[int], kind: str
+) -> None:
     cluster = without(size, *dead)
     cluster.wait(hours=GRACE_HOURS)
     collect(cluster, *cluster.running())
@@ -151,7 +153,7 @@ def test_the_advice_of_status_works_if_tombstones_wait_for_dead_nodes(size: int,
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "kind"), [(3, "force"), (5, "leave"), (5, "replace")])
-def test_the_advice_of_status_works_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> None:
+def test_the_commands_that_status_suggests_succeed_if_a_new_disk_waits_for_a_dead_node(size: int, kind: str) -> None:
     cluster = MembershipCluster(size, anti_entropy=True)
     cluster.stock()
     cluster.kill(3)
@@ -169,7 +171,7 @@ def test_the_advice_of_status_works_if_a_new_disk_waits_for_a_dead_node(size: in
     ("size", "dead", "kind"),
     [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (4, [3, 4], "force"), (5, [4, 5], ANY)],
 )
-def test_the_advice_of_status_works_if_nodes_stay_down(size: int, dead: list[int], kind: str) -> None:
+def test_the_commands_that_status_suggests_succeed_if_nodes_stay_down(size: int, dead: list[int], kind: str) -> None:
     cluster = without(size, *dead)
     document = cluster.call(cluster.nodes[1].status).document
     assert document["awaited"] is None, "they may just be restarting"
@@ -220,7 +222,7 @@ def test_force_can_also_be_used_while_a_majority_is_up(capsys: pytest.CaptureFix
 
 
 @pytest.mark.slow
-def test_the_advice_works_for_an_absent_region_or_one_of_its_nodes() -> None:
+def test_the_suggested_commands_succeed_if_a_region_or_one_of_its_nodes_is_absent() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     cluster.kill(5)

@@ -121,7 +121,7 @@ def test_the_put_command_passes_its_options_to_the_node(node: Callable[..., Scri
     assert put == "KV.PUT b:k v CTX c W 2 TTL 9 TYPE a/b TIMEOUT 70 STRICT"
 
 
-def test_conditions_reach_the_node(node: Callable[..., ScriptedNode]) -> None:
+def test_write_conditions_are_sent_to_the_node(node: Callable[..., ScriptedNode]) -> None:
     scripted = node(b"$3\r\nctx\r\n")
     run(["put", "b", "k", "v", "--if-absent", "--node", scripted.address])
     run(["put", "b", "k", "v", "--if-context", "c", "--node", scripted.address])
@@ -161,13 +161,13 @@ def test_the_keys_command_refuses_a_page_that_repeats_itself(node: Callable[...,
     assert run(["keys", "b", "--node", node(b"*2\r\n$1\r\nc\r\n*0\r\n").address]) == 1
 
 
-def test_errors_are_json_when_asked(capfd: pytest.CaptureFixture[str]) -> None:
+def test_errors_are_printed_as_json_on_request(capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["get", "b", "k", "--json", "--node", "127.0.0.1:1"]) == 5
     assert json.loads(capfd.readouterr().err)["exit_code"] == 5
 
 
 @pytest.mark.parametrize("address", ["nowhere", "127.0.0.1:0", "127.0.0.1:x"])
-def test_a_malformed_address_is_named(address: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_error_for_a_malformed_address_names_the_address(address: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["get", "b", "k", "--node", address]) == 1
     assert "--node" in capfd.readouterr().err
 

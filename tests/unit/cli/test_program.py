@@ -1,4 +1,4 @@
-"""The program's name in messages is one that the reader's shell knows."""
+"""Messages refer to the program by a name that the user's shell can find."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def test_tables_have_no_region_column_with_one_region(capfd: pytest.CaptureFixtu
     assert column([{"name": "n1", "region": "eu"}, {"name": "n2"}]) == ("region",)
 
 
-def test_where_shows_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_where_command_shows_the_region_of_each_copy(capfd: pytest.CaptureFixture[str]) -> None:
     replicas = [{"node": "n1", "region": "eu", "state": "absent"}, {"node": "n4", "region": "us", "state": "absent"}]
     document = {"slot": 1, "partition": 0, "preference_list": ["n1"], "fallbacks": [], "replicas": replicas}
     print_replicas(document)

@@ -1,4 +1,4 @@
-"""A user who lacks admin rights gets one message, which names the command, not a request that it makes."""
+"""A user without admin rights gets one error, which names the CLI command instead of its internal request."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def test_json_output_lists_the_failing_task_and_the_nodes_without_a_report(addre
 
 
 @pytest.mark.parametrize("flags", [[], ["--all"]])
-def test_text_escapes_errors_and_shows_idle_tasks_on_request(address, capfd, flags):
+def test_text_output_escapes_errors_and_shows_idle_tasks_on_request(address, capfd, flags):
     assert run(["tasks", *flags, "--node", address]) == 1
     text = capfd.readouterr().out
     assert "[2J block" in text and "\x1b[2J" not in text

@@ -1,4 +1,4 @@
-"""A URL for a path, or an argument of the wrong kind, harms nothing."""
+"""Passing a URL instead of a path, or an argument of the wrong kind, does no damage."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A stall of the machine uses up no time limit in these tests."""
+"""Fixtures that keep a stall of the test machine from causing client timeouts."""
 
 import pytest
 

@@ -1,5 +1,5 @@
-"""Only the asynchronous client has many requests on one connection, one timeout sweep, and a limit of calls in
-flight."""
+"""Features specific to the asynchronous client: many requests on one connection, a shared timeout sweep, and a limit on
+calls in flight."""
 
 import asyncio
 import threading
@@ -175,7 +175,8 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
                 await admission()
             async with asyncio.timeout(10):
                 await arrived.wait()  # The node reads in a thread of its own.
-                # Silence is part of a node's score. Where machine and nodes are slow, it takes more of it.
+                # A node's routing score grows while it is silent. If the other nodes are slow, the silence must last
+                # longer.
                 others = [other for other in db._calls._session.router.nodes.values() if other is not node]
                 while node.silent_ms <= 50 * max(other.latency_ms for other in others):
                     await asyncio.wait(stuck, timeout=streams._SWEEP_INTERVAL_S)
@@ -321,7 +322,8 @@ def test_a_call_that_cannot_use_its_in_flight_slot_passes_it_on() -> None:
 
 @pytest.mark.sources
 def test_one_connection_carries_all_requests_as_long_as_its_replies_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "HELD_UP_AFTER_MS", 10_000)  # A stall of this process holds up no connection.
+    # A stall of the test process must not make a connection seem stalled.
+    monkeypatch.setattr(streams, "HELD_UP_AFTER_MS", 10_000)
 
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=10_000) as db:
@@ -379,7 +381,7 @@ def test_a_cancelled_call_does_not_take_the_next_calls_reply() -> None:
         asyncio.run(main(cluster))
 
 
-def test_closing_ends_running_calls_with_their_true_outcome() -> None:
+def test_closing_the_client_ends_running_calls_with_an_accurate_outcome() -> None:
     async def main(cluster: FakeCluster) -> None:
         arrived = asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -418,7 +420,7 @@ def test_a_failed_connect_leaves_no_socket_open() -> None:
 
 
 @pytest.mark.extended
-def test_a_client_serves_several_loops_at_once_and_one_after_the_other() -> None:
+def test_a_client_works_in_several_event_loops_concurrently_or_in_sequence() -> None:
     async def work(db: Any, own: str) -> None:
         for number in range(20):
             await db.bucket("b").put(own, number)

@@ -1,4 +1,4 @@
-"""An asynchronous client whose event loop is busy: that uses up no time of its calls."""
+"""Time that an asynchronous client loses to a busy event loop does not count against the timeouts of its calls."""
 
 import asyncio
 from time import sleep
@@ -24,7 +24,7 @@ def keep_busy() -> None:
 
 @pytest.mark.slow
 def test_a_busy_event_loop_does_not_use_up_the_timeout_of_calls() -> None:
-    """Ten thousand calls may take the loop longer to start than each of them has time."""
+    """Starting ten thousand calls may take the event loop longer than the timeout of each call."""
 
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:

@@ -33,7 +33,7 @@ def test_queued_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     assert not second.done()
 
 
-def test_a_queued_call_waits_while_the_queue_moves_and_a_retry_waits_until_its_deadline(loop) -> None:
+def test_a_queued_call_times_out_only_if_the_queue_stalls_but_a_retry_keeps_its_deadline(loop) -> None:
     queue = CallQueue()
     others = [joined(loop, queue, 0, 100) for _ in range(5)]
     last = joined(loop, queue, 0, 100)
@@ -51,7 +51,7 @@ def test_a_queued_call_waits_while_the_queue_moves_and_a_retry_waits_until_its_d
     assert "too many calls" in last.result()
 
 
-def test_no_call_waits_forever(loop) -> None:
+def test_no_queued_call_waits_forever(loop) -> None:
     queue = CallQueue()
     last = joined(loop, queue, 0, 1_000)
     for now_ms in range(0, CALL_WAITING_MAX_MS, 500):

@@ -1,5 +1,4 @@
-"""The requests that follow a cancelled put. The node may still apply that put, and only a single node keeps an
-order."""
+"""Requests after a cancelled put. The node may still apply that put, and requests are ordered only within one node."""
 
 import asyncio
 from typing import Any
@@ -15,7 +14,7 @@ pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
 
 
 def set_latencies(db: Any, address: str, own_ms: float, others_ms: float) -> None:
-    """What the client has measured of the node at `address`, and of the others."""
+    """Set the latencies that the client has measured for the node at `address` and for the other nodes."""
     for node in db._calls._session.router.nodes.values():
         node.latency_ms = own_ms if node.address == address else others_ms
 

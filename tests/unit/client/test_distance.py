@@ -73,7 +73,7 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
 
 @pytest.mark.sources
 def test_a_retry_to_a_distant_node_fits_in_the_time_that_its_call_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The silent node owes an answer for much longer than the call has time."""
+    """The silent node's answer is outstanding for much longer than the call's timeout."""
 
     async def main(cluster: FakeCluster) -> None:
         async with connected("async", cluster.seeds, timeout_ms=1_500) as db:

@@ -25,7 +25,7 @@ def flavour(request: pytest.FixtureRequest) -> str:
 
 
 def behind_gateway(members: int) -> tuple[Router[Node], Node]:
-    """A router that knows members only by what a seed has told, and that seed."""
+    """Return a router that knows the members only from a seed's ring, and the seed itself."""
     router, seed = Router(Node), Node("localhost:9")
     router.install(ring_of(list(range(1, members + 1))), seed)
     assert router.use_gateway(seed) == []
@@ -82,7 +82,7 @@ def test_a_forked_client_has_the_same_gateway() -> None:
 def run_scenario(
     flavour: str, scenario: Callable[[Any, FakeCluster], Any], unreachable: Callable[[FakeCluster], None]
 ) -> None:
-    """Run `scenario` with a client that knows the first node, and a ring of the two others."""
+    """Run `scenario` with a client whose seed is the first node, while the ring lists only the other two."""
 
     async def main(cluster: FakeCluster) -> None:
         cluster.ring = cluster.ring_of(cluster.nodes[1:])

@@ -143,7 +143,7 @@ def test_the_default_n_comes_with_the_ring_and_an_invalid_n_is_ignored() -> None
         assert len(router.replicas(b"b", 0)) == n
 
 
-def test_bucket_placement_is_learned_from_a_renamed_node_and_kept_if_a_report_is_missing() -> None:
+def test_bucket_placement_is_learned_through_an_unadvertised_address_and_kept_if_a_later_query_fails() -> None:
     router: Router[Node] = Router(Node)
     ring = ring_of([1, 2, 3])
 

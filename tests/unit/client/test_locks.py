@@ -1,4 +1,4 @@
-"""Locks, step by step, on a bucket whose answers get lost."""
+"""The client's locks, on a bucket whose replies get lost."""
 
 from __future__ import annotations
 

@@ -85,7 +85,8 @@ def test_the_synchronous_classes_can_be_subclassed() -> None:
 
 
 def test_synchronous_methods_do_not_look_asynchronous() -> None:
-    assert not inspect.iscoroutinefunction(inspect.unwrap(quorate.Bucket.delete))  # As `Mock` asks since Python 3.12.
+    # `Mock` makes this check since Python 3.12.
+    assert not inspect.iscoroutinefunction(inspect.unwrap(quorate.Bucket.delete))
     assert not isinstance(mock.Mock(spec=quorate.Bucket).delete, mock.AsyncMock)
     assert typing.get_type_hints(quorate.Bucket.keys)["return"] == Iterator[str]
     assert "Async" not in str(inspect.signature(quorate.Bucket.keys))

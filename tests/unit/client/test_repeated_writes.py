@@ -72,7 +72,7 @@ def test_a_refused_retry_leaves_the_outcome_of_the_first_attempt_unknown(flavour
 
 
 def test_a_pickled_error_is_complete_but_cannot_retry() -> None:
-    """Task queues and pools of processes pass errors on like this."""
+    """Task queues and process pools pickle errors to pass them on."""
 
     async def main(cluster: FakeCluster) -> OutcomeUnknown:
         async with connected("async", cluster.seeds) as db:

@@ -64,7 +64,7 @@ def next_attempt(operation: Operation[Node], now: float = 0.0) -> tuple[Node, fl
 
 
 def final_error(operation: Operation[Node], kinds: list[FailureKind], now: float = 1.0) -> QuorateError:
-    """The error that ends an operation whose attempts fail like `kinds`, the last kind for ever."""
+    """Return the final error of an operation whose attempts fail with `kinds` in order. The last kind repeats."""
     with pytest.raises(QuorateError) as caught:
         for index in range(1_000):
             node, limit_ms = operation.next(now)
@@ -159,7 +159,7 @@ def test_overload_that_lasts_until_the_deadline_is_reported_as_overload() -> Non
     assert isinstance(error, Overloaded)
 
 
-def test_overload_past_the_deadline_is_reported_immediately() -> None:
+def test_overload_is_reported_immediately_if_the_retry_time_is_past_the_deadline() -> None:
     _, operation = start(put())
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
@@ -238,7 +238,7 @@ def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
     assert attempt_ms <= TIMEOUT_MS / 2
 
 
-def test_the_only_node_gets_the_whole_timeout() -> None:
+def test_an_attempt_gets_the_whole_timeout_if_there_is_only_one_node() -> None:
     _, operation = start(put(), nodes=1)
     assert next_attempt(operation)[1] == TIMEOUT_MS
 

@@ -154,7 +154,7 @@ def test_a_request_goes_to_any_other_node_if_no_replica_is_usable() -> None:
     assert router.pick(replicas) is other
 
 
-def test_if_all_nodes_are_suspected_the_one_due_first_is_still_tried() -> None:
+def test_if_all_nodes_are_suspected_the_one_with_the_earliest_probe_time_is_still_tried() -> None:
     router = router_of(ring_of([1, 2, 3]))
     for delay, node in enumerate(router.nodes.values()):
         node.suspect(1_000.0 - delay)

@@ -1,4 +1,5 @@
-"""Only the synchronous client has threads, a bounded number of sockets, and a housekeeping thread."""
+"""Features specific to the synchronous client: use from several threads, a bounded number of sockets, and a
+housekeeping thread."""
 
 import gc
 import threading
@@ -147,7 +148,7 @@ def test_nothing_is_sent_once_connecting_has_used_up_the_time(monkeypatch: pytes
 @pytest.mark.extended
 @pytest.mark.sources
 def test_waiting_for_a_connection_does_not_use_up_a_threads_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each reply takes 50 ms, so that the last of 40 calls waits twice as long as it has time."""
+    """Each reply takes 50 ms, so the last of 40 calls waits for twice its timeout."""
 
     def slowly(arguments: list[bytes]) -> None:
         until = monotonic() + 0.05

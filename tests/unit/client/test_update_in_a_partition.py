@@ -1,4 +1,4 @@
-"""`update` with a `merge` function goes on without a read, if its write can only add a sibling."""
+"""`update` with a `merge` function proceeds after a failed read, if its write can only add a sibling."""
 
 import asyncio
 import json

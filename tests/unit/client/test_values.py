@@ -1,4 +1,4 @@
-"""Codecs: what is stored for which object, and that it comes back equal."""
+"""Codecs: how each kind of object is stored, and that it is read back unchanged."""
 
 import pickle
 from typing import Any
@@ -26,7 +26,7 @@ json_values = st.recursive(
 
 @examples(30)
 @given(json_values)
-def test_json_values_come_back_equal(value: Any) -> None:
+def test_json_values_round_trip_unchanged(value: Any) -> None:
     data, kind = encode_value(value, None, None)
     assert isinstance(data, bytes)
     assert decode_value(data, kind, None) == value

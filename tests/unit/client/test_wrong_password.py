@@ -107,7 +107,7 @@ def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> N
 
 
 @both
-def test_the_limit_for_guesses_is_reported_to_the_caller(flavour: str) -> None:
+def test_the_rate_limit_on_password_guesses_is_reported_to_the_caller(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             refuse(node, TOO_MANY)

@@ -62,7 +62,8 @@ def stop_at(cluster, level):
 
 
 def with_per_key_ballot(key, stored):
-    """The proposer of such a ballot is an actor, and its round is above those with which a group begins."""
+    """Rewrite a record with a per-key Paxos ballot: its proposer is an actor, and its round is above those with which a
+    group begins."""
     old = decode_register(unpack(key, stored)[2])
     if not is_group_ballot(old.ballot):
         return stored
@@ -85,7 +86,7 @@ def migrate(cluster, *numbers):
 
 @contextmanager
 def undecided_at(cluster, holder):
-    """Stop the cluster at level 9 after this block, whose writes only `holder` has then accepted."""
+    """After the `with` block, stop the cluster at level 9, and leave the block's writes accepted only by `holder`."""
     cluster.apply_tails()
     before = {number: dict(engine.data) for number, engine in cluster.engines.items() if number != holder}
     yield

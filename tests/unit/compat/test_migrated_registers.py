@@ -50,7 +50,7 @@ def test_overwrites_survive_the_migration(level, size):
     assert values_after_overwrites(cluster) == {b"new"}
 
 
-def test_overwrites_would_vanish_without_a_new_ring_version():
+def test_overwrites_are_lost_if_the_migration_does_not_raise_the_ring_version():
     cluster = stopped()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)

@@ -79,7 +79,7 @@ def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level
 
 
 def test_a_member_that_missed_the_level_raise_sees_no_fork():
-    """The others' ring names its old one by the digest from before the migration."""
+    """The other members' ring refers to this member's old ring by its digest from before the migration."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     configure(cluster, b"b", ttl="5")
     cluster.kill(3)
@@ -136,7 +136,7 @@ def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level
 
 
 @pytest.mark.parametrize(("level", "stays_filled"), [(1, False), (2, True)])
-def test_a_level_1_member_of_a_multi_region_cluster_is_filled_again(level, stays_filled):
+def test_a_level_1_member_of_a_multi_region_cluster_bootstraps_again_after_the_migration(level, stays_filled):
     cluster = MembershipCluster(2, regions=("east", "west"))
     stop_at(cluster, level)
     cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
@@ -158,7 +158,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
     start(cluster)
     assert [node.storage.registers.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 
-    for number in cluster.nodes:  # Quorate 0.10 proposes rings without the field.
+    for number in cluster.nodes:  # Quorate 0.10 proposes rings without the `migration` field.
         cluster.kill(number)
         state = ledger_of(cluster, number)
         store(cluster, number, replace(state, ring=to_value(replace(of_value(state.ring), migration=msgspec.UNSET), 0)))
@@ -175,7 +175,8 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
     ],
 )
 def test_a_level_1_plan_is_unsafe_only_if_reads_would_move_to_another_region(sizes, stage, misread):
-    """The first region leaves. Level 1 then reads in the next large region, and later levels in the next one."""
+    """The first region leaves. Level 1 then reads from the next region that is large enough, while later levels read
+    from the next region of any size."""
     regions = [region for region, size in sizes.items() for _ in range(size)]
     members = [member(number, region) for number, region in enumerate(regions, 1)]
     before, after = (create_ring("ab" * 16, found, 16) for found in (members, members[sizes["a"] :]))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.sources
 
 
 @pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (Call, 1), (_LeaderCall, 4), (ClientSession, 4)])
-def test_a_fork_has_all_attributes_of_its_session_except_the_outcome(kind, arguments):
+def test_a_forked_session_copies_all_attributes_except_the_outcome(kind, arguments):
     session = kind(*[MagicMock() for _ in range(arguments)])
     names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}
     for name in names - {"database"}:

@@ -74,7 +74,7 @@ class Node:
 
 
 def draw(random: Random, templates: list[str]) -> list[Words]:
-    """One round. The bucket of each key is still to be filled in."""
+    """Return one round of random commands, with a placeholder for the bucket of each key."""
     keys = [f"%:{key}" for key in KEYS]
     return [
         random.choice(templates)

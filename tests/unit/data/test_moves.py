@@ -98,7 +98,9 @@ def test_a_rename_removes_only_what_it_has_read(
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("before", [REMOVE_SEEN, RELEASE])
-def test_a_stalled_move_loses_only_its_lock_and_no_data(cluster: RedisCluster, before: int) -> None:
+def test_a_move_that_stalls_until_its_lock_expires_has_an_unknown_outcome_and_loses_no_data(
+    cluster: RedisCluster, before: int
+) -> None:
     cluster.call(1, "SADD b:k m")
     meanwhile = f"wait {move_locks.HOLD_MS}; SMOVE b:new b:k m"
     assert str(reply_when_interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")

@@ -50,7 +50,8 @@ def test_the_reply_reports_the_true_outcome_whichever_request_fails(
     for healthy in count():
         # A flush sends requests for single keys only in always-writable buckets.
         clients = Clients(3, BucketProperties()) if commands[0][0].startswith("FLUSH") else Clients(3)
-        clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # A guess cannot fail.
+        # Speculative reads cannot be made to fail.
+        clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()
         client.together(*SETUP)
         before = contents(client)
@@ -65,7 +66,8 @@ def test_the_reply_reports_the_true_outcome_whichever_request_fails(
         with monkeypatch.context() as patch:
             patch.setattr(client.connection, "store", store)
             if at_leader:
-                patch.setattr(client.connection.server.database, "store", store)  # Programs are sent through it.
+                # The leader gets its programs through this store.
+                patch.setattr(client.connection.server.database, "store", store)
             else:
                 patch.setattr(node.transactions(), "group_for", lambda keys: ())
             reply = str(client.call(*commands[-1]))

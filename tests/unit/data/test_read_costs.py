@@ -210,7 +210,7 @@ def grown(costs: dict[str, list[list[int]]]) -> dict[str, list[list[int]]]:
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Even the small data must fill the pieces in which it is read."""
+    """Shrink the read steps and pages, so that even the small data set fills them."""
     monkeypatch.setattr(algebra, "_COUNTED_PER_STEP", 16)
     monkeypatch.setattr(limits, "STREAM_PAGE_BYTES", 600)
 

@@ -1,4 +1,4 @@
-"""Partial sums do not round increments away."""
+"""No increment is lost to rounding in a counter's partial sums."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A write that adds or sets what is already there restarts the bucket's `ttl`. Without one, it aborts no WATCH."""
+"""A write that leaves the value unchanged restarts the bucket's `ttl`. If the bucket has none, it aborts no WATCH."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ NUMBERS = range(1, 6)
 
 
 class Wire:
-    """Delivers after a millisecond, through the codec, unless one end is down."""
+    """A transport that encodes each message and delivers it after a millisecond, unless one end is down."""
 
     def __init__(self, cluster, number):
         self.cluster, self.number = cluster, number

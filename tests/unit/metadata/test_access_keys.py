@@ -1,4 +1,4 @@
-"""What an access key depends on."""
+"""The inputs from which an access key is derived."""
 
 from __future__ import annotations
 

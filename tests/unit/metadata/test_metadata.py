@@ -96,7 +96,8 @@ def test_oversized_metadata_is_refused_before_it_is_proposed(monkeypatch: pytest
 
 
 def test_the_metadata_of_the_largest_cluster_fits_its_size_limit() -> None:
-    """1,024 members and 16,384 partitions on both sides, and as many buckets as there may be."""
+    """The largest case has 1,024 members and 16,384 partitions before and after a plan, and the maximum number of
+    buckets."""
     members = [
         msgspec.structs.replace(member(number), name=f"node-{number}", peer_address=f"10.0.{number >> 8}.1:7600")
         for number in range(1, 1_025)
@@ -113,7 +114,7 @@ def test_the_metadata_of_the_largest_cluster_fits_its_size_limit() -> None:
     assert of_value(value).buckets == table
 
 
-def test_readers_see_the_replicas_that_serve_reads() -> None:
+def test_the_ring_for_reads_lists_the_replicas_that_serve_reads_at_each_plan_stage() -> None:
     ring = ring_of(3)
     first = joining()
     second = next_stage(first)
@@ -155,7 +156,7 @@ def test_each_distinct_quorum_of_the_buckets_is_listed_once() -> None:
     }
 
 
-def test_readers_use_the_quorums_of_the_serving_replicas_and_all_other_current_settings() -> None:
+def test_during_a_plan_reads_use_the_former_quorums_until_they_switch_to_the_new_replicas() -> None:
     table, former = BucketTable(buckets={b"a": BucketSettings(n=1, ttl=9)}), BucketTable(2, BucketSettings(r=1))
     old = ClusterMetadata(joining(), table, former).read_table()
     assert (old.properties(b"a").n, old.properties(b"a").r, old.properties(b"a").ttl) == (2, 1, 9)

@@ -62,7 +62,7 @@ def test_the_common_prefix_of_its_workers_names_a_host() -> None:
 
 
 def test_a_member_name_may_be_given_without_its_domain() -> None:
-    """As `quorate status` shows it."""
+    """`quorate status` shows names in this short form."""
     names = ["db-1.x.org", "db-10.x.org", "db-2.x.org", "db-2.y.org"]
     everybody = [msgspec.structs.replace(member(number), name=name) for number, name in enumerate(names, start=1)]
     everybody += [worker(8, "big.x.org", 2), worker(9, "big.x.org", 1)]

@@ -1,4 +1,4 @@
-"""A host with several workers joins, leaves and is replaced as one, with data, by plans of whole nodes."""
+"""A host with several workers joins, leaves and is replaced as a unit. These tests run full nodes with data."""
 
 from __future__ import annotations
 

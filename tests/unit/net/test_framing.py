@@ -54,7 +54,7 @@ def test_frames_are_parsed_the_same_however_the_stream_is_split(sizes: list[int]
     ends = _frame_ends(bodies)
     reader, got, at, turn = FrameReader(MIB), [], 0, 0
     while at < len(stream):
-        # Short cuts around the beginning of each frame, long ones elsewhere.
+        # Split the stream into short pieces near the beginning of each frame, and long pieces elsewhere.
         near = min((abs(at - end) for end in [0, *ends]), default=0) < 40
         size = cuts[turn % len(cuts)] * (1 if near else factor)
         got += read_all(reader, stream[at : at + size])
@@ -93,7 +93,7 @@ def test_an_impossible_send_time_is_refused(sent_ms: float) -> None:
         read_all(FrameReader(100), frame(b"abc", sent_ms))
 
 
-def test_the_limit_may_rise_between_two_frames_of_one_chunk() -> None:
+def test_the_frame_size_limit_may_rise_between_two_frames_of_one_chunk() -> None:
     reader, got = FrameReader(20), []
     for _, body in reader.frames(frame(b"hello") + frame(b"x" * 1000)):
         got.append(len(body))
@@ -134,7 +134,7 @@ def test_a_frame_that_arrives_byte_by_byte_is_buffered_once() -> None:
     assert read_all(reader, stream[-1:]) == [(1.0, body)]
 
 
-def test_a_large_frame_is_not_copied_again_and_again() -> None:
+def test_a_large_frame_is_not_copied_repeatedly_while_it_arrives() -> None:
     body = bytes(8 * MIB)
     stream, reader = frame(body), FrameReader(FRAME_BYTES_MAX)
     tracemalloc.start()
@@ -162,7 +162,7 @@ def test_the_fastest_frame_has_age_zero_and_others_have_their_extra_delay() -> N
     assert age.of(400.0, 5400.0) == pytest.approx(5.0, abs=0.2)
 
 
-def test_a_drifting_clock_does_not_age_frames() -> None:
+def test_clock_drift_does_not_increase_the_computed_frame_age() -> None:
     """The sender's clock loses 200 ppm; after a day that would be 17 seconds."""
     age = FrameAge()
     ages = [age.of(second * 1000 * (1 - 200e-6), second * 1000 + 1.0) for second in range(0, 86_400, 60)]
@@ -172,7 +172,7 @@ def test_a_drifting_clock_does_not_age_frames() -> None:
 @examples(25)
 @given(st.lists(st.tuples(st.floats(0, 1000), st.floats(0, 5000)), min_size=1, max_size=30))
 def test_the_computed_frame_age_matches_a_reference_model(steps: list[tuple[float, float]]) -> None:
-    """Brute force: the smallest of all differences so far, each risen by the drift since it was seen."""
+    """The model takes the minimum of all clock differences so far, each increased by the drift since it was seen."""
     age, now_ms, seen = FrameAge(), 0.0, []
     for pause_ms, sent_ms in steps:
         now_ms += pause_ms

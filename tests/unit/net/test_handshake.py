@@ -272,7 +272,7 @@ def test_versions_too_far_apart_are_refused() -> None:
         (CANDIDATE, (1, 10), False, True),
     ],
 )
-def test_a_peer_below_the_lowest_level_is_refused_unless_it_merely_missed_the_last_raise(
+def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_only_missed_the_last_upgrade(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
     """A member announces its ring's feature level as its lowest. A candidate has no ring."""
@@ -334,7 +334,7 @@ def test_a_handshake_proof_cannot_be_reflected_back_to_its_sender() -> None:
         ours.receive(encode(Welcome(mac)))
 
 
-def test_our_own_hello_echoed_is_refused() -> None:
+def test_a_node_refuses_an_echo_of_its_own_hello() -> None:
     ours = dialer()
     with pytest.raises(HandshakeRefused, match="itself"):
         ours.receive(ours.start() or b"")
@@ -421,7 +421,7 @@ def test_the_secret_alone_does_not_make_a_node_a_member() -> None:
         assert "--cluster FILE" in told.reason
 
 
-def test_members_connect_at_any_stage_of_a_rotation() -> None:
+def test_members_connect_at_any_stage_of_a_secret_rotation() -> None:
     old, both, new = (b"old",), (b"old", b"new"), (b"new",)
     for one, other in ((old, both), (both, old), (both, both), (both, new), (new, both)):
         ours = Handshake(Role.DIALER, make_identity(2), credentials(*one), MEMBERS, nonce(7), 1)
@@ -430,7 +430,7 @@ def test_members_connect_at_any_stage_of_a_rotation() -> None:
         assert ours.done and theirs.done, (one, other)
 
 
-def test_a_member_that_has_missed_a_rotation_gets_advice() -> None:
+def test_a_member_that_has_missed_a_secret_rotation_is_refused_with_advice() -> None:
     for one, other in ((b"old", b"new"), (b"new", b"old")):
         _, error, told = refusal(dialer(secret=one), acceptor(secret=other))
         assert error.code == told.code == RefusalCode.WRONG_SECRET
@@ -445,7 +445,7 @@ def test_a_removal_can_be_proven_with_any_key_that_both_sides_have() -> None:
     assert refusal(ours, theirs)[2].proven
 
 
-def test_a_relay_between_two_members_is_detected() -> None:
+def test_a_man_in_the_middle_between_two_members_is_detected() -> None:
     """The relay knows no secret, and forwards every frame. Each side has seen the relay's certificate, or its own."""
     ours, theirs = dialer(), acceptor()
     assert theirs.start(b"the certificate of the acceptor") is None

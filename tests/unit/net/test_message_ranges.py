@@ -30,7 +30,7 @@ LIMITED_BY_THE_FRAME = [
     "GetResult.siblings",
     "Collection.elements",
 ]
-"""It must always be possible to send a record that was once accepted."""
+"""Fields without a range, because it must always be possible to send a record that was once accepted."""
 CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
 """`metadata.contents.of_value` validates these."""
 

@@ -1,4 +1,4 @@
-"""Gets, puts and their three outcomes on a small cluster (SOSP 2007, §4.5)."""
+"""Gets and puts on a small cluster, and their outcomes: done, not done or unknown (SOSP 2007, §4.5)."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_read_repair_spreads_a_delete_as_well() -> None:
 
 
 @pytest.mark.sources
-def test_a_read_repair_that_drops_tombstones_is_caught() -> None:
+def test_the_tests_catch_a_read_repair_that_drops_tombstones() -> None:
     with caught("read-repair-drops-tombstones"):
         test_read_repair_spreads_a_delete_as_well()
 
@@ -234,7 +234,7 @@ def test_a_put_with_the_context_of_a_retried_put_replaces_all_its_attempts() -> 
 
 @pytest.mark.parametrize("other", [{"value": b"w"}, {"content_type": "text/plain"}, {"value": b"", "delete": True}])
 @pytest.mark.parametrize("node", [1, 2])
-def test_the_operation_id_of_another_write_is_refused(node: int, other: dict[str, Any]) -> None:
+def test_a_write_that_reuses_the_operation_id_of_another_write_is_refused(node: int, other: dict[str, Any]) -> None:
     """Such a write must not be acknowledged without being applied."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", operation=7)
@@ -453,12 +453,12 @@ def test_a_peer_that_is_merely_suspected_is_not_listed_as_missing() -> None:
 
 
 @pytest.mark.sources
-def test_a_node_that_runs_expired_requests_is_caught() -> None:
+def test_the_tests_catch_a_node_that_runs_expired_requests() -> None:
     with caught("expired-requests-are-done"):
         test_expired_requests_are_dropped_and_reported_as_not_done()
 
 
 @pytest.mark.sources
-def test_applying_a_retry_twice_is_caught() -> None:
+def test_the_tests_catch_a_retry_that_is_applied_twice() -> None:
     with caught("a-repeated-operation-is-done-twice"):
         test_a_retry_after_a_restart_leaves_the_record_unchanged()

@@ -29,7 +29,7 @@ def declarations(file: str) -> list[ast.AST]:
 
 @pytest.mark.extended
 def test_compiled_modules_define_no_msgspec_structs() -> None:
-    """mypyc drops what the class line says besides its bases: a struct would be encoded another way, silently."""
+    """mypyc drops the keyword arguments of a class definition, which would silently change a struct's encoding."""
     classes = [node for file in MODULES for node in declarations(file) if isinstance(node, ast.ClassDef)]
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
 
@@ -107,7 +107,7 @@ def test_the_plain_sources_can_be_selected_by_a_variable(package: Package) -> No
 
 
 @pytest.mark.parametrize("changed", ["quorate/one.py", _compiled.HEADER, _compiled.CONSTANTS[-1]])
-def test_a_changed_source_runs_instead_of_its_outdated_build(package: Package, changed: str) -> None:
+def test_a_changed_source_file_runs_instead_of_its_outdated_compiled_build(package: Package, changed: str) -> None:
     package.build()
     (package.path.parent / changed).write_text("# changed\n")
     done = package.ask()
@@ -117,7 +117,7 @@ def test_a_changed_source_runs_instead_of_its_outdated_build(package: Package, c
     ]
 
 
-def test_a_process_that_began_on_the_sources_stays_on_them(package: Package) -> None:
+def test_a_process_that_started_without_a_compiled_build_does_not_load_one_later(package: Package) -> None:
     """A build that appears while a node runs must not be mixed with the sources that it has loaded."""
     program = (
         "from quorate import _compiled; build = _compiled.build_path(); "

@@ -1,4 +1,4 @@
-"""The fallbacks in `quorate._platform`, where a running node does not show them."""
+"""The fallbacks in `quorate._platform` that tests of a running node do not exercise."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A disk that fills leaves RocksDB its reserve, and clients can still delete."""
+"""When a disk fills up, RocksDB keeps its reserved space, and clients can still delete."""
 
 from __future__ import annotations
 

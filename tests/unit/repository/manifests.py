@@ -41,7 +41,7 @@ def helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
 
 
 def configured(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
-    """What `quorate start` would start with."""
+    """Return the configuration that `quorate start` would use with these arguments."""
     monkeypatch.setenv("QUORATE_SECRET", "f" * 32)
     monkeypatch.setenv("QUORATE_PASSWORD", "password")
     assert arguments[0] == "start"

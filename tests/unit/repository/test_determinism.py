@@ -59,7 +59,7 @@ PURE_LAYERS = {
 }
 
 UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})
-"""Calls that differ between two runs of one seed, or reach around the ports."""
+"""Calls whose results differ between two runs of one seed, or that bypass the ports."""
 
 ORDER_FREE = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
 """Functions that may consume a generator over a set, because their result does not depend on the order."""
@@ -174,7 +174,7 @@ def test_an_import_with_side_effects_is_detected(layer: str, text: str) -> None:
         "open('x')",
     ],
 )
-def test_a_nondeterministic_order_is_caught(text: str) -> None:
+def test_the_determinism_check_detects_a_nondeterministic_order(text: str) -> None:
     assert len(order_violations(SourceFile("src/quorate/dynamo/x.py", text))) == 1
 
 
@@ -188,5 +188,5 @@ def test_a_nondeterministic_order_is_caught(text: str) -> None:
         "a = {1: 2}\nfor x in a: pass",
     ],
 )
-def test_a_deterministic_order_is_allowed(text: str) -> None:
+def test_the_determinism_check_allows_a_deterministic_order(text: str) -> None:
     assert order_violations(SourceFile("src/quorate/dynamo/x.py", text)) == []

@@ -20,7 +20,7 @@ CODE: Final = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
 @cache
 def text_of(path: Path) -> str:
-    """A page without its transcripts and programs."""
+    """Return the text of a page without its transcripts and programs."""
     return CODE.sub("", path.read_text(encoding="utf-8"))
 
 

@@ -27,7 +27,8 @@ ENTRY = re.compile(r"^([A-Za-z0-9._-]+)==(\S+)(?: ; (.+?))?(?: \\)?$")
 
 
 def locked(name: str) -> dict[str, list[str]]:
-    """Package → its lines. A package can have several versions, for different versions of Python."""
+    """Return the lock file's lines by package. A package can have several versions, for different versions of
+    Python."""
     found: dict[str, list[str]] = {}
     for entry in re.split(r"\n(?=\S)", (ROOT / "requirements" / f"{name}.txt").read_text()):
         first, *hashes = [line.strip() for line in entry.splitlines() if not line.strip().startswith("#")] or [""]

@@ -82,13 +82,13 @@ def test_prometheus_accepts_the_expressions_of_the_dashboard(tmp_path: Path) -> 
         {"record": f"panel:{number}", "expr": expression.replace("$__rate_interval", "1m")}
         for number, expression in enumerate(expressions)
     ]
-    # JSON is YAML.
+    # JSON is valid YAML, so promtool can read this file.
     (tmp_path / "panels.yaml").write_text(json.dumps({"groups": [{"name": "panels", "rules": rules}]}))
     run_promtool("check", "rules", str(tmp_path / "panels.yaml"))
 
 
 def run_promtool(*arguments: str) -> None:
-    """Fails with the output of promtool."""
+    """Run promtool, and fail the test with its output if it reports an error."""
     done = subprocess.run(
         ["promtool", *arguments], cwd=Path(__file__).parent, capture_output=True, text=True, check=False
     )

@@ -1,4 +1,4 @@
-"""The sample of a table's cases changes with its seed, and the seed repeats it."""
+"""The sample of a parametrized test's cases depends on the seed, and the same seed gives the same sample."""
 
 import itertools
 import os
@@ -24,7 +24,7 @@ def sample(seed):
     return {place for place, case in enumerate(CASES) if case not in left_out}
 
 
-def test_a_seed_repeats_its_sample():
+def test_the_same_seed_selects_the_same_sample_of_test_cases():
     assert all(sample(seed) == sample(seed) and len(sample(seed)) == 2 for seed in range(10))
 
 
@@ -32,11 +32,11 @@ def test_every_test_case_appears_in_some_sample():
     assert set().union(*map(sample, range(100))) == set(range(len(CASES)))
 
 
-def test_the_sample_seed_comes_from_the_sources_and_reaches_the_workers(monkeypatch):
+def test_the_sample_seed_is_derived_from_the_source_files_and_passed_to_test_workers(monkeypatch):
     monkeypatch.delenv(SEED_VARIABLE)
     assert pin_sample_seed() == str(seed_of_the_sources()) == os.environ[SEED_VARIABLE]
 
 
-def test_a_given_seed_overrides_the_sources(monkeypatch):
+def test_an_explicit_seed_overrides_the_seed_derived_from_the_source_files(monkeypatch):
     monkeypatch.setenv(SEED_VARIABLE, "7")
     assert pin_sample_seed() == "7"

@@ -15,7 +15,7 @@ from tests.unit.source_tree import ROOT, SourceFile, calls, imported_modules, so
 FUNCTION_LINES_MAX = 50
 
 LONG_FUNCTIONS: frozenset[str] = frozenset()
-"""`path::function`."""
+"""Functions that are exempt from the length limit, as `path::function`."""
 PATIENT_FILES = frozenset(
     {
         "src/quorate/client/calls/synchronous.py",

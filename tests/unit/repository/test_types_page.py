@@ -17,7 +17,7 @@ PAGE: Final = (DOCS / "build" / "types.md").read_text(encoding="utf-8")
 SECTION: Final = PAGE.partition("\n## How changes merge\n")[2].partition("\n## ")[0]
 TABLE: Final = [line.strip("|").split("|") for line in SECTION.splitlines() if line.startswith("|")]
 ROWS: Final = [cells[1:] for cells in TABLE[2:]]
-"""Without the explanations: the value before, both sides, the result."""
+"""The table's rows without their explanations: the initial value, each side's commands, and the result."""
 assert ROWS, "the table was not found"
 HEAL_MS: Final = 5_000
 
@@ -77,7 +77,9 @@ class Partitioned:
 @pytest.mark.parametrize("smaller_side_first", [True, False])
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: " ".join(re.findall(r"`(\w+)", row[1] + row[2])))
 @pytest.mark.extended
-def test_every_row_of_the_table_matches_the_cluster(row: list[str], smaller_side_first: bool) -> None:
+def test_every_row_of_the_documented_types_table_matches_the_behaviour_of_a_cluster(
+    row: list[str], smaller_side_first: bool
+) -> None:
     before, one, other, result = row
     partitioned = Partitioned(result.split()[1].rstrip("`"))
     first, second = partitioned.sides if smaller_side_first else reversed(partitioned.sides)
@@ -93,7 +95,7 @@ def test_every_row_of_the_table_matches_the_cluster(row: list[str], smaller_side
 @pytest.mark.parametrize(
     ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
 )
-def test_of_two_concurrent_types_the_earlier_one_is_hidden(removal: str, left: str) -> None:
+def test_after_concurrent_writes_of_two_types_the_later_type_hides_the_earlier_one(removal: str, left: str) -> None:
     partitioned = Partitioned("milk")
     first, second = partitioned.sides
     partitioned.part()

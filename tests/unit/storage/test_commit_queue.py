@@ -1,4 +1,4 @@
-"""Group commit: one batch a turn, one fsync for all that wait, and nothing acknowledged after a failure."""
+"""Group commit: one batch per loop turn, one fsync for all waiting writes, and no acknowledgement after a failure."""
 
 from __future__ import annotations
 

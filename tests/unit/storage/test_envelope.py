@@ -66,7 +66,7 @@ def test_every_truncation_of_a_record_is_detected(marker: int) -> None:
 
 
 def test_every_pair_of_bit_flips_in_marker_and_checksum_is_detected() -> None:
-    """The check is tied to the marker; no two flips, one in each, may cancel out."""
+    """The checksum depends on the marker. A flipped bit in one must never cancel out a flipped bit in the other."""
     stored = pack(digest_of(KEY, b"body"), ACTOR, b"body")
     for one in range(8, 72):
         for other in range(72, 136):

@@ -162,7 +162,7 @@ def test_an_item_and_its_entry_in_a_local_index_share_the_size_limit() -> None:
     cluster.ask("PutItem", Item=key | item(r="r", v="x" * 199 * 1024))
     with pytest.raises(Refused, match="size has exceeded"):
         cluster.ask("PutItem", Item=key | large | item(r="r"))
-    cluster.ask("PutItem", Item=key | large)  # It is not in the index.
+    cluster.ask("PutItem", Item=key | large)  # The item is not in the index.
     with pytest.raises(Refused, match="size to update"):
         cluster.ask("UpdateItem", Key=key, UpdateExpression="SET r = sk")
 

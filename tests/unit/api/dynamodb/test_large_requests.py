@@ -35,7 +35,7 @@ NUMBERS = value(list(range(MANY)))
     ],
     ids=range(6),
 )
-def test_validating_in_steps_equals_validating_at_once(given):
+def test_incremental_validation_gives_the_same_result_as_validation_in_one_pass(given):
     def outcome(check):
         try:
             checked = check(json.loads(json.dumps(given)))
@@ -62,7 +62,7 @@ def test_a_batch_that_is_decoded_in_parts_is_stored_whole(shared, monkeypatch):
     assert shared.ask("BatchGetItem", RequestItems={TABLE: {"Keys": keys}})["Responses"][TABLE] == puts
 
 
-def test_an_oversized_item_is_refused_as_soon_as_its_size_shows(shared, monkeypatch):
+def test_an_oversized_item_is_refused_as_soon_as_it_exceeds_the_size_limit(shared, monkeypatch):
     monkeypatch.setattr(limits, "ITEM_BYTES_MAX", 1_000)
     oversized = item(pk="k") | {"a": {"L": [*NUMBERS["L"], {"N": "this is never looked at"}]}}
     with pytest.raises(Refused, match="size has exceeded"):
@@ -115,7 +115,7 @@ def test_a_batch_that_writes_a_read_only_table_writes_nothing():
 
 
 @pytest.mark.parametrize("field", ["", "X-Request-Id: 1\r\n"], ids=["direct", "through the library"])
-def test_unread_replies_count_in_the_memory_of_clients(monkeypatch, field):
+def test_unread_replies_count_towards_the_client_memory_limit(monkeypatch, field):
     async def respond(call, target, body):
         return service.Reply(200, {"Item": "x" * 6 * MIB})
 

@@ -168,7 +168,7 @@ def done(cluster: TableCluster, write: str, key: str, node: int, is_retry: bool)
 
 
 def fill_pages(cluster: TableCluster, count: int) -> None:
-    """Each of these records ends a page."""
+    """Write items so large that each of their stream records fills a page."""
     for first in range(0, count, 20):
         large = [item(pk=f"large {first + at}", text="x" * limits.STREAM_PAGE_BYTES) for at in range(20)]
         cluster.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in large]})
@@ -180,7 +180,7 @@ def recorded_keys(cluster: TableCluster, arn: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembered_bytes", [0, limits.STREAM_HASHES_BYTES_MAX])
-def test_a_retry_finds_its_stream_record_many_pages_back(
+def test_a_retry_finds_the_stream_record_of_its_first_attempt_many_pages_back(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)
@@ -222,7 +222,9 @@ def test_a_retried_delete_of_an_item_that_never_existed_adds_no_stream_record(fi
     assert filled.records(arn) == []
 
 
-def test_a_retry_that_fails_its_condition_still_streams_its_first_attempt(filled: TableCluster) -> None:
+def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_fails_the_condition(
+    filled: TableCluster,
+) -> None:
     done(filled, "conditional put", "0", 1, is_retry=False)
     filled.ask("PutItem", Item=item(pk="1", n=2))
     arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
@@ -231,7 +233,7 @@ def test_a_retry_that_fails_its_condition_still_streams_its_first_attempt(filled
     assert recorded_keys(filled, arn) == ["0"]
 
 
-def test_a_retry_is_refused_if_a_stream_record_from_an_earlier_release_may_be_its_own(
+def test_a_retry_is_refused_if_a_stream_record_from_an_earlier_release_may_be_its_first_attempt(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]

@@ -40,7 +40,7 @@ INDEXES = {
 
 
 def forget_indexes(cluster: TableCluster) -> None:
-    """As after an import: the indexes are only in the table's description."""
+    """Leave the indexes only in the table's description, as they are after an import."""
     replies: list[Any] = []
     cluster.nodes[1].indexes.change(IndexChange(b"dynamodb.things", drop=["local", "global"]), replies.append)
     cluster.until(lambda: replies)
@@ -111,7 +111,8 @@ def test_queries_use_an_index_once_background_maintenance_has_declared_it(cluste
 def test_an_item_whose_index_key_changes_appears_once_per_page(
     cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, name: str, listed_max: int, limit: int | None
 ) -> None:
-    """Six items keep changing their places. With a small `listed_max`, a page can take several listings."""
+    """Six items keep changing their positions in the index. With a small `listed_max`, a page can take several
+    listings."""
     monkeypatch.setattr(index_queries, "LIST_PAGE_KEYS_MAX", listed_max)
     chance = random.Random(name)
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)

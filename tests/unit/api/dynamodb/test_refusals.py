@@ -1,4 +1,4 @@
-"""Requests that DynamoDB refuses although they could be answered."""
+"""Requests that Quorate could answer, but refuses because DynamoDB does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A write that its client repeats counts once."""
+"""A write that its client retries is applied only once."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
 
 class Client:
-    """Adds 1 to items, unless it is given another update."""
+    """A client that increments items by 1, unless it is given another update."""
 
     def __init__(self, cluster: TableCluster, update: Document | None = None) -> None:
         self.cluster, self.retries = cluster, defaultdict[int, Retries](Retries)
@@ -128,7 +128,7 @@ def test_a_retry_on_a_busy_item_runs_if_this_node_refused_all_earlier_attempts(m
 @pytest.mark.parametrize(("outage_ms", "failures"), [(2_500, False), (12_000, True)])
 def test_an_update_counts_once_if_its_node_is_cut_off_during_the_commit(outage_ms: int, failures: bool) -> None:
     client, keys = Client(cluster := TableCluster()), [str(number) for number in range(12)]
-    cluster.ask("DeleteTable")  # The bucket leaves its first generation.
+    cluster.ask("DeleteTable")  # Recreate the table, so that its bucket is past its first epoch.
     cluster.create()
     assert [client.ask("first", 1, key) for key in keys] == [200] * len(keys)
     replies = []
@@ -149,7 +149,7 @@ def test_an_update_counts_once_if_its_node_is_cut_off_during_the_commit(outage_m
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("hours", [-13, -1, 1, 13])
 @pytest.mark.parametrize("wrong_node", [1, 2])
-def test_a_retry_counts_once_although_a_clock_is_wrong(wrong_node: int, hours: int) -> None:
+def test_a_retried_write_is_applied_once_although_a_clock_is_wrong(wrong_node: int, hours: int) -> None:
     client = Client(cluster := TableCluster())
     cluster.ports[wrong_node].skew_ms = hours * 3_600_000
     assert [client.ask("x", 1), client.ask("y", 1, node=2), client.ask("x", 2, node=3)] == [200] * 3
@@ -168,7 +168,7 @@ def transact(cluster: TableCluster, node: int, attempt: completions.Attempt, amo
 @pytest.mark.parametrize("hours", [-13, 1])
 @pytest.mark.parametrize("wrong_node", [1, 2, 3])
 @pytest.mark.parametrize("are_retries", [(False, True), (True, False)])
-def test_a_transaction_counts_once_although_a_clock_is_wrong(
+def test_a_retried_transaction_is_applied_once_although_a_clock_is_wrong(
     wrong_node: int, hours: int, are_retries: tuple[bool, bool]
 ) -> None:
     client = Client(cluster := TableCluster())
@@ -188,7 +188,7 @@ def test_a_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
 
 def test_a_retried_transaction_without_a_token_counts_once() -> None:
     client = Client(cluster := TableCluster())
-    for node in (1, 2, 3):  # Of two first attempts, neither repeats the other.
+    for node in (1, 2, 3):  # Nodes 1 and 2 get first attempts, which both apply. Node 3 gets a retry.
         attempt = completions.Attempt("x", is_retry=node == 3)
         replies = cluster.send("TransactWriteItems", {"TransactItems": [add("a", 1)]}, node, attempt=attempt)
         cluster.until(lambda: replies)  # noqa: B023
@@ -227,7 +227,7 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_retried_create_table_that_reports_its_own_table_as_in_use_is_caught(cluster):
+def test_the_tests_catch_a_retried_create_table_that_reports_its_own_table_as_in_use(cluster):
     with caught("a-retry-finds-its-own-table-in-use"):
         test_table_operations_succeed_when_repeated_at_another_node(cluster)
 
@@ -245,7 +245,7 @@ def test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster):
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_retry_that_deletes_a_recreated_table_is_caught(cluster):
+def test_the_tests_catch_a_retry_that_deletes_a_recreated_table(cluster):
     with caught("a-retry-deletes-the-next-table"):
         test_a_retried_deletion_spares_a_new_table_of_the_same_name(cluster)
 

@@ -1,4 +1,4 @@
-"""PartiQL: what statements mean, and that they equal the operations on items."""
+"""PartiQL statements: their results, and their equivalence to the item operations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def entry(statement: str, *parameters: Any) -> Document:
 
 
 def run(cluster: TableCluster, statement: str, *parameters: Any, **more: Any) -> list[Document]:
-    """The items of all pages."""
+    """Run the statement, and return the items of all pages."""
     request, found = entry(statement, *parameters) | more, []
     while True:
         page = cluster.ask("ExecuteStatement", **request)
@@ -92,7 +92,7 @@ def test_nested_paths_are_returned_under_their_last_path_element(filled: TableCl
     assert run(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {ONE}") == [{"l[0]": value(1), "x": value("deep")}]
 
 
-def test_an_index_returns_what_it_projects(filled: TableCluster) -> None:
+def test_a_select_on_an_index_returns_the_projected_attributes(filled: TableCluster) -> None:
     where = "FROM things.local WHERE pk = 'a' AND r = 0"
     assert run(filled, f"SELECT * {where}") == [item(pk="a", sk=0, r=0)]
     assert run(filled, f"SELECT g {where}") == [item(g="x")]
@@ -148,7 +148,7 @@ def test_a_bad_statement_is_refused(filled: TableCluster, statement: str) -> Non
         run(filled, statement)
 
 
-def test_literals_and_parameters_give_every_type(table: TableCluster) -> None:
+def test_every_attribute_type_can_be_written_as_a_literal_or_a_parameter(table: TableCluster) -> None:
     literals = "'t': true, 'z': NULL, 'n': -1.50E1, 'ns': <<2, .5>>, 'm': {'e': [], ?: {}}, 'b': ?"
     parameters = [{"S": "name"}, {"B": "YQ=="}]
     run(table, f"INSERT INTO things VALUE {{'pk': '?', 'sk': 1, {literals}}}", Parameters=parameters)
@@ -230,7 +230,9 @@ def test_a_transaction_applies_all_statements_once_or_none(table: TableCluster) 
 
 
 @pytest.mark.parametrize("operation", ["ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction"])
-def test_a_statement_needs_its_rights_and_counts_once_if_it_is_retried(table: TableCluster, operation: str) -> None:
+def test_a_statement_is_checked_against_user_rights_and_is_applied_once_if_retried(
+    table: TableCluster, operation: str
+) -> None:
     one = entry(f"UPDATE things SET n = n + 1 {ONE}")
     request = {**one, "Statements": [one], "TransactStatements": [one]}
     denied = table.send(operation, request, account=Account("reader", User(read=[BUCKET])))
@@ -284,7 +286,7 @@ def with_values(request: Document, operand: Any = None) -> Document:
 
 
 def random_write(chance: random.Random, pk: str, sk: int) -> tuple[Document, str, Document]:
-    """A statement, and the same write as the member of a transaction on items."""
+    """Return a random write, both as a PartiQL statement and as the equivalent entry of an item transaction."""
     key, where, (condition, expression) = (
         item(pk=pk, sk=sk),
         f"WHERE sk = {sk} AND pk = '{pk}'",

@@ -159,7 +159,7 @@ def first_iterator(cluster: TableCluster, arn: str) -> str:
 
 
 @pytest.mark.extended
-def test_records_fill_pages_and_expire_after_a_day(cluster: TableCluster) -> None:
+def test_stream_records_are_stored_in_pages_and_expire_after_a_day(cluster: TableCluster) -> None:
     arn = cluster.create(**stream())["LatestStreamArn"]
     for day in ("old", "new"):
         cluster.wait(hours=20)

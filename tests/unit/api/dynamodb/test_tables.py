@@ -272,7 +272,7 @@ def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pyt
         expire_now(cluster, name)
         for number in range(count):
             cluster.ask("PutItem", TableName=name, Item=item(pk=str(number)))
-    cluster.wait(hours=6)  # A count is due, which reads all items.
+    cluster.wait(hours=6)  # By then the periodic item count is due, which reads all items.
     expire = Upkeep._expire
     monkeypatch.setattr(limits, "LISTED_ITEMS_MAX", 2)
     monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.append(given[2].name) or expire(*given))
@@ -282,7 +282,7 @@ def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pyt
 
 
 @pytest.mark.extended
-def test_a_table_is_the_same_in_each_region() -> None:
+def test_every_region_sees_the_same_table() -> None:
     cluster = TableCluster(6, regions=("eu", "us"))
     cluster.create()
     for node in (1, 2):

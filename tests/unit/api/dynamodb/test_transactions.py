@@ -58,7 +58,7 @@ def test_stored_items_count_towards_the_size_limit_of_a_transaction() -> None:
     assert len(cluster.items(ProjectionExpression="pk")) == 1
 
 
-def test_a_batch_is_checked_before_its_first_write(cluster: TableCluster) -> None:
+def test_a_batch_is_validated_before_any_of_its_items_is_written(cluster: TableCluster) -> None:
     cluster.create()
     for bad in (item(pk=1), item(pk="a")):
         with pytest.raises(Refused, match=r"^ValidationException"):

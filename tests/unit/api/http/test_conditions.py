@@ -123,7 +123,7 @@ def test_a_get_serves_a_single_byte_range() -> None:
     run(story)
 
 
-def test_changes_that_cannot_check_a_condition_refuse_it() -> None:
+def test_writes_that_do_not_support_conditions_refuse_a_conditional_request() -> None:
     async def story(http: Session) -> None:
         headers = {"If-Match": '"x"', "Content-Type": "application/json"}
         assert (await http.ask("PUT", "/v1/buckets/carts", b'{"ttl": 5}', headers)).status == 400
@@ -132,7 +132,7 @@ def test_changes_that_cannot_check_a_condition_refuse_it() -> None:
     run(story)
 
 
-def test_a_read_of_an_element_does_not_ignore_conditions() -> None:
+def test_an_element_read_does_not_ignore_conditional_headers() -> None:
     async def story(http: Session) -> None:
         element = f"{KEY}/cells/milk"
         assert (await http.get(element, If_Match='"a"')).status == 404

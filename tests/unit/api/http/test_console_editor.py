@@ -1,4 +1,4 @@
-"""The calls behind the console's browser. tests/browser edits each type through them."""
+"""The HTTP calls that the console's key browser makes. tests/browser edits each type through them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def edit(http: Session, **fields: Any) -> int:
     return (await http.post(ENTRY, {"edit": fields})).status
 
 
-def test_a_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() -> None:
+def test_a_console_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() -> None:
     async def story(http: Session) -> None:
         assert await edit(http, action="save", value="milk") == 204
         assert await edit(http, action="save", value="again") == 412

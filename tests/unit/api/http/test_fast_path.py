@@ -30,7 +30,8 @@ async def reply(reader: asyncio.StreamReader) -> tuple[dict[bytes, bytes], Any]:
 
 @pytest.fixture
 def held(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """Each operation returns its body. If that is `[0]`, it first waits for the callback that this list gets."""
+    """Make each operation echo its body. A body of `[0]` first waits until the test calls the callback that it adds to
+    the returned list."""
     waiting: list[Any] = []
 
     async def respond(call: Any, target: str, body: bytes) -> service.Reply:

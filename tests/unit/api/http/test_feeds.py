@@ -16,7 +16,8 @@ PATH = "/v1/buckets/carts/changes"
 
 
 def fail_polls(monkeypatch: pytest.MonkeyPatch, http: Session, *failing: bool) -> list[str]:
-    """Each poll takes ten seconds, and those after `failing` all fail. Returns a list that gets their cursors."""
+    """Make each poll take ten seconds, and fail if its entry in `failing` is true or missing. Returns a list that
+    collects the polls' cursors."""
     cursors: list[str] = []
 
     async def changes(session: Any, node: Any, bucket: bytes, cursor: str, *options: Any) -> feeds.ChangesPage:
@@ -31,7 +32,9 @@ def fail_polls(monkeypatch: pytest.MonkeyPatch, http: Session, *failing: bool) -
     return cursors
 
 
-def test_a_stream_repeats_a_failed_poll_and_ends_only_if_polls_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_event_stream_retries_a_failed_poll_and_ends_only_if_polls_keep_failing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def story(http: Session) -> None:
         cursors = fail_polls(monkeypatch, http, False, True, True, False)
         assert b"event: problem" in (await http.get(PATH, Accept="text/event-stream")).body

@@ -106,7 +106,7 @@ def test_requests_from_our_own_origin_may_make_changes() -> None:
     run(story)
 
 
-def test_no_answer_is_shared_with_other_origins() -> None:
+def test_no_response_allows_cross_origin_access() -> None:
     async def story(http: Session) -> None:
         preflight = await http.ask(
             "OPTIONS", KEY, headers={"Origin": "http://evil.example", "Access-Control-Request-Method": "PUT"}

@@ -64,7 +64,7 @@ def test_every_response_has_a_description() -> None:
 
 
 def test_the_api_includes_every_specified_route() -> None:
-    """The calls that were promised to users, by method and path."""
+    """The specified routes are listed here by method and path."""
     router = Router(ROUTES)
     promised = {
         "/v1/buckets/b/keys/k": "GET HEAD PUT DELETE",
@@ -105,7 +105,7 @@ def test_every_error_that_the_code_raises_is_declared_by_some_route() -> None:
     declared = {
         answer.status for route in ROUTES for answer in (*route.answers, *COMMON_ANSWERS, *COMMON_WRITE_ANSWERS)
     }
-    # A wrong method, and our own bugs, are not answers of any one call.
+    # A wrong method (405) and an internal error (500) belong to no particular route.
     assert {status for status, _ in PROBLEMS.values()} - declared == {405, 500}
 
 

@@ -59,4 +59,4 @@ def test_the_http_librarys_idle_timer_does_not_apply_to_fast_path_requests():
             writer.write(DIRECT)
             assert b"UnknownOperation" in await reader.readuntil(b"}")
 
-    run(story, timeouts=Timeouts(idle_ms=0.1))  # The library's clock runs, and the server's stands still.
+    run(story, timeouts=Timeouts(idle_ms=0.1))  # Only the HTTP library's clock advances.

@@ -24,7 +24,7 @@ def test_every_route_that_makes_a_change_needs_a_right() -> None:
 @pytest.mark.sample(15)
 @pytest.mark.parametrize("route", [route for route in ROUTES if not route.open], ids=lambda route: route.name)
 def test_each_route_checks_its_required_right(route: object) -> None:
-    """An application makes every call on another application's bucket."""
+    """An application's user calls every route on a bucket of another application."""
     method, need, path = route.method, route.need, route.path  # type: ignore[attr-defined]
     for parameter, value in (("bucket", "payroll"), ("key", "boss"), ("node", "n1"), ("action", "kill"), ("file", "x")):
         path = path.replace("{" + parameter + "}", value)
@@ -49,7 +49,7 @@ def test_each_route_checks_its_required_right(route: object) -> None:
     run(story, password="sesame")
 
 
-def test_a_user_reaches_only_its_buckets() -> None:
+def test_a_user_can_access_only_permitted_buckets() -> None:
     async def story(http: Session) -> None:
         http.server.logins.renew({"shop": SHOP})
         for authorization in (basic("shop"), f"Bearer shop:{PASSWORD}"):
@@ -113,7 +113,7 @@ def test_password_guesses_are_answered_with_a_delay() -> None:
     async def story(http: Session) -> None:
         for number in range(FREE_FAILURES):
             assert (await http.get(Authorization=f"Bearer {number}")).status == 401
-        for number in range(100):  # Others wait for their turn already.
+        for number in range(100):  # Queue up other guesses from the same address.
             http.server.logins.check(b"default", b"%d" % number, "127.0.0.1:1", lambda outcome: None)
         reply = await http.get(Authorization="Bearer guess")
         assert reply.status == 429 and int(reply.headers["Retry-After"]) > 0

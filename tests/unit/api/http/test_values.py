@@ -259,7 +259,7 @@ def test_the_empty_key_works_like_any_other() -> None:
     run(story)
 
 
-def test_parameters_reach_the_store() -> None:
+def test_request_parameters_are_passed_to_the_store() -> None:
     async def story(http: Session) -> None:
         path = KEY + "?w=1&timeout_ms=700&ttl=60&strict=true"
         await http.put(path, Quorate_Operation="order-17")
@@ -418,7 +418,7 @@ def test_a_client_that_expects_100_continue_is_refused_before_it_sends_the_body(
         (Failure("unknown", "no quorum in time", ["n3"]), 504, "unknown", None),
     ],
 )
-def test_failures_distinguish_not_done_from_unknown(
+def test_error_responses_distinguish_unapplied_requests_from_unknown_outcomes(
     failure: Failure, status: int, outcome: str | None, retry_after: str | None
 ) -> None:
     async def story(http: Session) -> None:

@@ -14,7 +14,7 @@ COMMITS = (COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
 
 
 class Outage:
-    """Node 1 gets no answer to its next commit, and to no write after it until `end`."""
+    """An outage in which node 1 gets no answer to its next commit, or to any later write, until `end` is called."""
 
     def __init__(self, cluster: TransactionCluster, done: bool) -> None:
         self._put = cluster.nodes[1].put

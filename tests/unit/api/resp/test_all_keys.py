@@ -51,7 +51,7 @@ def test_a_key_pattern_with_a_bucket_prefix_reads_no_other_bucket() -> None:
     assert session.store.requests == [KeysRequest(b"carts", b"x", LIST_PAGE_KEYS_MAX)]
 
 
-def test_a_user_sees_and_deletes_what_the_rights_allow() -> None:
+def test_a_user_lists_and_deletes_only_keys_in_permitted_buckets() -> None:
     session = session_of_shop()
     names = session.call("KEYS", "*")
     assert names == session.call("SCAN", 0, "COUNT", 100)[1] and sorted(names) == [b"a", b"carts:x", b"carts:y"]
@@ -66,7 +66,7 @@ def test_a_user_sees_and_deletes_what_the_rights_allow() -> None:
 
 
 @pytest.mark.extended
-def test_many_keys_come_in_pages() -> None:
+def test_commands_on_all_keys_read_a_large_bucket_page_by_page() -> None:
     session = Session()
     count = 2 * LIST_PAGE_KEYS_MAX + 1
     session.call("MSET", *[part for index in range(count) for part in (f"k{index}", "v")])
@@ -85,7 +85,7 @@ def test_a_keys_reply_that_is_too_large_is_refused(monkeypatch: pytest.MonkeyPat
     assert "use SCAN" in session.error("KEYS", "*")
 
 
-def test_a_flush_ends_when_its_client_has_gone(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_flush_stops_when_its_client_disconnects(caplog: pytest.LogCaptureFixture) -> None:
     """Otherwise the flush would delete what clients write after they have stopped waiting for it."""
     session = Session()
     session.call("MSET", *[part for index in range(LIST_PAGE_KEYS_MAX + 1) for part in (f"k{index}", "v")])

@@ -29,7 +29,7 @@ def test_a_new_cluster_stores_the_as_redis_flag_and_its_defaults(tmp_path: Path)
         load_configuration(None, {"data": str(tmp_path), "as_redis": True, "conflicts": "lww"})
 
 
-def test_every_node_says_that_it_is_standalone(cluster: RedisServers) -> None:
+def test_every_node_reports_itself_as_a_standalone_redis_server(cluster: RedisServers) -> None:
     client = cluster.client(3)
     assert b"standalone" in client.call("HELLO 3")
     assert {b"redis_mode:standalone", b"cluster_enabled:0"} <= set(client.call("INFO server cluster").split())

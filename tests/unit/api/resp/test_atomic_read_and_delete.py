@@ -118,7 +118,7 @@ def test_a_rename_moves_a_set_and_leaves_members_that_were_added_meanwhile(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("value", ["0", None])
 @pytest.mark.parametrize("gap_ms", range(6))
-def test_a_reset_through_any_node_leaves_no_earlier_increments(gap_ms: int, value: str | None) -> None:
+def test_a_counter_reset_through_any_node_removes_all_earlier_increments(gap_ms: int, value: str | None) -> None:
     for node in (1, 2, 3):
         cluster, counters = clients_of_one_node(3)
         for _ in range(10):
@@ -137,7 +137,7 @@ def test_a_reset_through_any_node_leaves_no_earlier_increments(gap_ms: int, valu
 
 
 @pytest.mark.parametrize("value", ["SET", "SADD", "PFADD"])
-def test_only_one_of_several_nodes_clients_is_told_that_it_deleted_a_key(value: str) -> None:
+def test_only_one_client_across_all_nodes_is_told_that_it_deleted_a_key(value: str) -> None:
     cluster, _ = clients_of_one_node(1)
     clients = [ClusterClient(cluster, server_of(cluster, node)) for node in cluster.nodes]
     clients[0].call(value, "b:k", "v")
@@ -164,8 +164,8 @@ def test_a_delete_with_a_context_keeps_the_elements_that_it_has_not_seen(conflic
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("ahead", [1, 2, 3])
-def test_a_later_value_at_another_node_does_not_remove_unseen_elements(ahead: int) -> None:
-    """With conflicts=lww, a put that loses by time to one that its node has missed needs a second round."""
+def test_a_put_keeps_elements_outside_its_context_even_if_another_node_has_a_later_value(ahead: int) -> None:
+    """With conflicts=lww, a put needs a second round if its coordinator has missed a put with a later timestamp."""
     cluster, [client] = clients_of_one_node(1)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
     client.call("SADD", "b:k", "seen")
@@ -190,5 +190,5 @@ def test_getdel_of_a_large_value_gets_the_same_time_limit_as_set() -> None:
     cluster.delay_ms = {2: 600, 3: 600}
     assert client.call("SET", "b:k", value) == b"OK"
     cluster.world.run(2_000)
-    cluster.delay_ms = {2: 250, 3: 250}  # Its two round trips take longer than the default limit.
+    cluster.delay_ms = {2: 250, 3: 250}  # GETDEL's two round trips then exceed the default time limit.
     assert client.call("GETSET", "b:k", value) == value.encode()

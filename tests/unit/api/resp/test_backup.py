@@ -81,7 +81,7 @@ def test_each_backup_command_reaches_the_store() -> None:
         (["KV.RESTORE", "RECORDS", *["a:b", "body"] * (RESTORE_BATCH_RECORDS_MAX + 1)], "arguments"),
     ],
 )
-def test_wrong_input_is_named_and_does_not_reach_the_store(arguments: list[str], message: str) -> None:
+def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(arguments: list[str], message: str) -> None:
     session = Session()
     backups = session.server.backups = FakeBackups()
     assert message in session.error(*arguments)

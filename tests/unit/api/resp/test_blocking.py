@@ -50,7 +50,8 @@ def on_first_write(
     then: Callable[[], object],
     *failures: tuple[Failure, bool] | None,
 ) -> list[PutRequest]:
-    """Call `then` when node 1 begins its next write. Later writes report `failures`: (which, is it done anyway?)."""
+    """Call `then` when node 1 begins its next write. Later writes report `failures`, each a pair of the failure and
+    whether the write is applied anyway."""
     node, writes, left = clients.cluster.nodes[1], list[PutRequest](), list(failures)
     put = node.put
 
@@ -100,7 +101,7 @@ def test_an_element_that_cannot_be_delivered_is_put_back(
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
-def test_a_put_back_of_the_last_element_restores_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_returning_an_undelivered_last_element_restores_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     worker, producer = worker_of(clients), clients.client(2)
     *_, expiry = producer.together(("RPUSH", KEY, "job"), ("EXPIRE", KEY, 100), ("PEXPIRETIME", KEY))
@@ -130,7 +131,7 @@ def test_an_undelivered_element_is_put_back_despite_a_failed_write(
 def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcome_is_unknown(
     node: int, pop: str, lost: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The pop that seems lost was not done, and the put-back that seems lost was done."""
+    """Two writes get an unknown outcome: a pop that was not applied, or a put-back that was applied."""
     clients = Clients(3)
     worker, other = clients.client(node), clients.client(node % 3 + 1)
     other.call(*(("ZADD", KEY, 1, "job") if "z" in pop else ("RPUSH", KEY, "job")))
@@ -285,7 +286,7 @@ def test_a_stopping_node_delivers_popped_elements_and_pops_no_more(monkeypatch: 
     assert producer.call("LRANGE", KEY, 0, -1) == [b"b"]
 
 
-def test_commands_behind_a_waiting_pop_run_in_order() -> None:
+def test_commands_pipelined_after_a_blocked_pop_run_in_order() -> None:
     clients = Clients()
     worker = clients.client()
     worker.send(("BLPOP", KEY, 0), ("ECHO", 0))
@@ -333,7 +334,7 @@ def test_an_element_is_not_popped_while_its_reply_cannot_be_sent() -> None:
 
 
 def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second and the third pop wait for the first, and then share a run."""
+    """The second and the third pop wait for the first, and then run as one batch."""
     clients = Clients(3)
     workers, producer = [clients.client() for _ in range(3)], clients.client(2)
     producer.together(("RPUSH", "high", 1, 2), ("RPUSH", "low", 3))
@@ -346,7 +347,7 @@ def test_a_failed_pop_from_one_key_does_not_lose_the_element_of_another(monkeypa
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("node", [1, 2, 3])
-def test_keys_that_are_filled_together_are_popped_in_the_commands_order(node: int) -> None:
+def test_keys_filled_in_one_transaction_are_popped_in_the_order_that_the_command_lists_them(node: int) -> None:
     clients = Clients(3)
     workers, producer = [clients.client(node) for _ in range(4)], clients.client()
     for worker in workers:

@@ -22,7 +22,7 @@ WELL_FORMED = """
 
 
 def examples():
-    """Each command on keys with its fewest arguments, and the forms that options decide."""
+    """Return each command on keys with its fewest arguments, and variants whose options change their meaning."""
     given = [one.split() for one in WELL_FORMED.split(";")] + [["KV.PUT", "k", "[]", "TYPE", MEDIA_TYPES[LIST]]]
     return given + [
         [one.name, *["1"] * (one.arguments_min - 1)]
@@ -50,7 +50,7 @@ def test_an_always_writable_bucket_refuses_the_same_commands_alone_and_in_multi(
     assert refused > 50
 
 
-def test_nothing_of_a_refused_multi_is_applied(client):
+def test_no_command_of_a_refused_multi_is_applied(client):
     client.call("SET", "accounts:ann", 100)
     *_, result = client.together(("MULTI",), ("DECRBY", "accounts:ann", 30), ("LPUSH", "payouts:q", "ann"), ("EXEC",))
     assert result.startswith("EXECABORT")
@@ -93,13 +93,13 @@ def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is
     assert mixed.call("EXISTS", "aw:ids") == 1
 
 
-def test_a_sort_outside_the_transaction_keeps_its_place_in_the_command_order(mixed):
+def test_a_sort_that_runs_outside_the_transaction_still_runs_in_command_order(mixed):
     sort = "SORT aw:ids BY nosort GET cn:o:*"
     assert "nothing was done" in executed(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
     assert executed(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
 
 
-def test_a_sort_inside_the_transaction_keeps_its_place_after_a_write_outside(mixed):
+def test_a_sort_in_a_transaction_runs_after_an_earlier_write_outside_the_transaction(mixed):
     assert executed(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
 
 

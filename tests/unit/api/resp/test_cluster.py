@@ -19,7 +19,7 @@ from tests.unit.resp_session import Session
 
 
 def coordinators(session: Session) -> list[int]:
-    """For each slot the number of the member that CLUSTER SLOTS names."""
+    """Return, for each slot, the number of the member that CLUSTER SLOTS names."""
     numbers: list[int] = []
     for first, last, node in session.call("CLUSTER", "SLOTS"):
         assert first == len(numbers), "ranges are in order, without gap or overlap"

@@ -58,7 +58,7 @@ def test_concurrent_set_pops_share_one_write_like_list_pops() -> None:
     assert queue.server.database.taken == {}
 
 
-def test_a_job_whose_worker_got_no_answer_is_not_kept_from_others() -> None:
+def test_a_job_stays_available_to_other_workers_after_a_pop_fails() -> None:
     queue = JobQueue(5)
     worker, other = queue.workers[:2]
     worker.send("ZPOPMIN", "jobs")

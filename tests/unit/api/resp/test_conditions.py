@@ -18,7 +18,7 @@ from tests.unit.small_cluster import SmallCluster
 
 SERIALISED = BucketProperties(conflicts="none", strict=True)
 CLIENTS_EACH = 40
-"""Together, these are more attempts than one command may make."""
+"""Enough competing clients to exceed the number of attempts that one command may make."""
 
 
 def replies_of(cluster: SmallCluster, commands: Sequence[Sequence[bytes | str | int]]) -> list[Any]:
@@ -115,7 +115,7 @@ def without_conflicts() -> Session:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("add", "store"), [("SADD", "SUNIONSTORE"), ("ZADD", "ZUNIONSTORE")])
-def test_storing_a_set_into_itself_loses_no_concurrent_member(add: str, store: str) -> None:
+def test_storing_a_set_into_itself_loses_no_concurrently_added_member(add: str, store: str) -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     clients = 4 * len(cluster.nodes)
     names = [f"set{number}" for number in range(clients)]
@@ -128,7 +128,7 @@ def test_storing_a_set_into_itself_loses_no_concurrent_member(add: str, store: s
 
 @pytest.mark.parametrize("refused", [False, True])
 def test_conditional_commands_that_wait_for_the_same_key_share_one_write(refused: bool) -> None:
-    """`refused`: that write is not possible, so each command is tried alone."""
+    """With `refused`, the store refuses the shared write, so each command is retried alone."""
     sessions = [without_conflicts()]
     sessions += [Session(server=sessions[0].server) for _ in range(3)]
     store = sessions[0].store
@@ -143,14 +143,14 @@ def test_conditional_commands_that_wait_for_the_same_key_share_one_write(refused
     if refused:
         store.fail_next = [Failure("caller", "together they are too large")]
     store.mode = "at once"
-    store.release()  # What the others have read.
+    store.release()  # Answer the read of the waiting commands.
     sessions[0].scheduler.run()
     assert [session.replies() for session in sessions[1:]] == [[2], [3], [4]]
     assert sum([isinstance(request, PutRequest) for request in store.requests]) == (5 if refused else 2)
 
 
 def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str) -> Any:
-    """The reply to a command between whose read and write another client makes a change."""
+    """Return the reply to a command when another client applies `change` between the command's read and write."""
     store = session.store
     store.mode = "held"
     session.raw(*arguments)

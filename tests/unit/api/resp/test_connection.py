@@ -186,7 +186,7 @@ def test_a_busy_client_does_not_hit_the_idle_timeout() -> None:
     assert not session.transport.closed
 
 
-def test_a_slow_loris_is_closed_although_it_keeps_sending() -> None:
+def test_a_client_that_sends_a_command_too_slowly_is_disconnected() -> None:
     session = Session()
     data = command("SET", "k", "v" * 100_000)
     for at in range(6):

@@ -1,4 +1,4 @@
-"""RESTORE gives back what DUMP has read, in any kind of bucket."""
+"""RESTORE recreates the value that DUMP has read, in any kind of bucket."""
 
 from __future__ import annotations
 

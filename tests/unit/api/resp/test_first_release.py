@@ -65,7 +65,9 @@ def test_newer_clients_get_four_element_replies(lines: tuple[str, ...]) -> None:
         (("HELLO 3", "KV.GET k"), 4),
     ],
 )
-def test_a_node_set_for_first_release_clients_sends_three_elements_unless_a_client_is_newer(lines, elements) -> None:
+def test_a_node_configured_for_first_release_clients_sends_three_element_replies_except_to_newer_clients(
+    lines, elements
+) -> None:
     assert len(row_after(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 

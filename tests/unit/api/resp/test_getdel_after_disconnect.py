@@ -1,4 +1,5 @@
-"""A GETDEL cannot be undone. So it takes nothing for a client that has left, and replies before most clients do."""
+"""A GETDEL cannot be undone, so it removes nothing for a disconnected client, and replies before most clients time
+out."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ def test_commands_that_cannot_be_isolated_run_after_the_transaction_and_keep_the
     assert client.call("EXEC") == "ERR EXEC without MULTI"
 
 
-def test_a_transaction_counts_in_the_memory_of_its_client_while_it_runs() -> None:
+def test_a_running_transaction_counts_towards_the_memory_of_its_client() -> None:
     client = Clients(3).client()
     value = b"x" * 1_000_000
     client.send(("MULTI",), ("SET", "k", value), ("APPEND", "k", "y"), ("GET", "k"), ("EXEC",))

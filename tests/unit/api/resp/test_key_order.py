@@ -71,7 +71,7 @@ def outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) 
 def test_a_pipeline_has_the_same_effect_as_its_commands_run_one_by_one(
     seed: int, draw: Callable[[Random, int], tuple[str, ...]]
 ) -> None:
-    """This holds in whatever order the store answers. The reference sends one command at a time."""
+    """The store may answer in any order. The reference run sends one command at a time."""
     rng = Random(seed)
     lines = [draw(rng, number) for number in range(25)]
     twin = Session()

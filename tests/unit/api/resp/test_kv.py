@@ -40,7 +40,7 @@ def test_an_absent_key_has_no_siblings_and_an_empty_context() -> None:
         assert (decode_context(context).clock, siblings) == ({}, [])
 
 
-def test_command_options_reach_the_store() -> None:
+def test_kv_command_options_are_passed_to_the_store() -> None:
     session = Session()
     session.call("kv.get", "b:k", "r", 1, "timeout", 250)
     context = session.call("KV.PUT", "k", "v")
@@ -142,7 +142,7 @@ def test_a_delete_removes_all_values_unless_it_has_a_context() -> None:
         (["KV.RING", "new"], "the version must be an integer"),
     ],
 )
-def test_wrong_input_is_named_and_changes_nothing(arguments: list[str], message: str) -> None:
+def test_invalid_input_is_named_in_the_error_and_changes_nothing(arguments: list[str], message: str) -> None:
     session = Session()
     error = session.error(*arguments)
     assert error.startswith("ERR ")

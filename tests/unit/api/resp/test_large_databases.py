@@ -75,7 +75,7 @@ def counted(clients: Clients, bucket: bytes = b"") -> int | None:
     return clients.cluster.call(partial(clients.cluster.nodes[1].count_keys, request))
 
 
-def test_replicas_count_each_live_key_once_or_fall_back_to_a_listing_if_they_lack_writes() -> None:
+def test_the_key_count_is_exact_and_falls_back_to_a_listing_if_replicas_lack_writes() -> None:
     clients = Clients(4, ALWAYS_WRITABLE)
     client, cluster = filled(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
@@ -89,7 +89,7 @@ def test_replicas_count_each_live_key_once_or_fall_back_to_a_listing_if_they_lac
     assert counted(clients) is None
 
 
-def test_registers_that_a_replica_has_missed_are_counted() -> None:
+def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
     clients = Clients(3)
     clients.cluster.kill(3)
     clients.cluster.world.run(3_000)
@@ -130,7 +130,7 @@ def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(comman
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["MSET carts:1 2 stock:1 2", "DEL carts:1 stock:1", "RENAME stock:1 carts:new"])
-def test_a_command_that_also_writes_a_read_only_bucket_changes_nothing(command: str) -> None:
+def test_a_command_changes_nothing_if_one_of_its_target_buckets_is_read_only(command: str) -> None:
     client = filled(Clients(3, ALWAYS_WRITABLE))
     ask(client, "KV.BUCKET", "stock", "read_only=true")
     assert str(ask(client, *command.split())).startswith("ERR")
@@ -156,7 +156,7 @@ def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.extended
 @pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
 @pytest.mark.parametrize("rights", [("*",), ("ca*", "redis-*", "small")])
-def test_a_flush_lists_few_keys_of_large_buckets_whether_it_empties_or_spares_them(defaults, rights, monkeypatch):
+def test_a_flush_does_not_list_all_keys_of_a_large_bucket_whether_or_not_it_empties_it(defaults, rights, monkeypatch):
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 2)
     monkeypatch.setattr(flush, "LISTED_PAGES_MAX", 5)
     clients = Clients(3, *defaults)

@@ -56,9 +56,9 @@ def test_time_spent_queued_counts_towards_a_writes_age() -> None:
 
 
 @pytest.mark.parametrize("drift", [-0.000_5, 0.000_5])
-def test_clock_drift_does_not_make_writes_late(drift: float) -> None:
+def test_clock_drift_does_not_cause_writes_to_be_refused_as_late(drift: float) -> None:
     client = Client()
-    for _ in range(24):  # Hours.
+    for _ in range(24):  # Each iteration is an hour.
         client.clock.monotonic += 3_600_000
         client.behind_ms += int(3_600_000 * drift)
         assert client.outcomes(command("KV.PUT", "k", "v", "TIMEOUT", client.limit())) == ["done"]
@@ -66,7 +66,7 @@ def test_clock_drift_does_not_make_writes_late(drift: float) -> None:
 
 
 @pytest.mark.parametrize("timeout", [(), ("TIMEOUT", LIMIT_MS)])
-def test_a_write_without_a_send_time_is_never_late(timeout: tuple[Any, ...]) -> None:
+def test_a_write_without_a_send_time_is_never_refused_as_late(timeout: tuple[Any, ...]) -> None:
     client = Client()
     client.clock.monotonic += 3_600_000
     assert client.call("KV.PUT", "k", "v", *timeout)

@@ -6,7 +6,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 
 
-def test_concurrent_pushes_and_pops_lose_and_double_nothing() -> None:
+def test_concurrent_pushes_and_pops_neither_lose_nor_duplicate_elements() -> None:
     clients = Clients(3)
     everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(2)]
     for number, client in enumerate(everyone):

@@ -25,12 +25,12 @@ from tests.unit.user_examples import PASSWORD, user
 
 KEYS = [f"k{number}" for number in range(1_000)]
 WIDE = [b"%03d" % number * 3_000 for number in range(300)]
-"""These members are more than one step reads."""
+"""Too much data to be read in one step."""
 IDS = [f"{number}-1" for number in range(1, 301)]
 
 
 def calls_between_pauses(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[int]:
-    """The list grows while commands run."""
+    """Return a list that counts the calls of the method `name` between one pause of a session and the next."""
     counts, method, pause = [0], getattr(owner, name), Session.pause
 
     def counted(self: Any, *arguments: Any) -> Any:
@@ -153,7 +153,7 @@ def test_a_large_pfadd_counts_the_same_as_several_small_ones() -> None:
     assert client.call("PFCOUNT", "whole") == client.call("PFCOUNT", "parts") == pytest.approx(len(elements), rel=0.02)
 
 
-def test_a_script_reads_a_large_collection_without_pauses() -> None:
+def test_a_script_can_search_a_list_that_takes_several_steps_to_read() -> None:
     client = Clients().client()
     client.call("RPUSH", "list", *WIDE)
     assert client.call("EVAL", "return redis.call('lpos', KEYS[1], ARGV[1])", 1, "list", WIDE[-1]) == len(WIDE) - 1
@@ -173,7 +173,7 @@ def test_a_trim_that_keeps_few_elements_keeps_the_ttl(lifetime: tuple[object, ..
     assert client.together(("PEXPIRETIME", "list"), ("PEXPIRETIME", "ranks")) == expiries
 
 
-def test_a_pattern_that_almost_matches_everywhere_does_not_stall_the_node() -> None:
+def test_a_pattern_with_many_near_matches_does_not_stall_the_node() -> None:
     """A byte-by-byte match in Python would take minutes."""
     glob = compile_glob(b"*" + b"a" * 2_000 + b"b*")
     assert not any(matches(glob, b"a" * 4_000) for _ in range(100))

@@ -67,7 +67,7 @@ def test_a_script_promotes_many_due_jobs_exactly_once(nodes: int) -> None:
 @pytest.mark.sources
 @pytest.mark.slow
 def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each run and each commit takes longer than the reservation of a small transaction lasts."""
+    """Each script run and each commit outlasts the key reservation of a small transaction."""
     clients = Clients(3)
     workers = [clients.client(node) for node in (1, 2, 3)]
     delay(workers[0], 300)
@@ -139,7 +139,7 @@ def test_a_script_with_a_few_undeclared_keys_is_rerun_only_if_the_local_copy_is_
 
 
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
-def test_a_wrong_guess_of_an_undeclared_keys_value_does_not_fail_a_script(astray: str) -> None:
+def test_a_wrong_speculative_read_of_an_undeclared_key_does_not_fail_a_script(astray: str) -> None:
     clients = Clients()
     clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So missing keys count as absent.
     client = clients.client()
@@ -162,7 +162,8 @@ def test_other_scripts_run_during_a_long_one_and_do_not_see_its_writes(monkeypat
         return run(self, *arguments)
 
     monkeypatch.setattr(Scripts, "run", noting)
-    clients.cluster.nodes[1].transactions().group_for = lambda keys: ()  # A leader would add a run that it declines.
+    # Bypass the leader, whose declined attempt would add a script run.
+    clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
     script = "redis.setresp(3) " + COUNT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
     long.send(("EVAL", script, 2, "n", "none", "own"))
     other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))
@@ -229,7 +230,7 @@ def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: p
 def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Lua holds a repeated string once."""
+    """Lua stores a repeated string only once, so the arguments can be far larger than Lua's memory use."""
     called, reply_to = [], ScriptCalls.reply_to
     monkeypatch.setattr(ScriptCalls, "reply_to", lambda *given: called.append(1) or reply_to(*given))
     script = "local all = {('x'):rep(2^20)} for n = 2, 70 do all[n] = all[1] end redis.call('ECHO', unpack(all))"
@@ -247,7 +248,7 @@ def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: p
     assert answer(client, "EVAL", script, 20, "n", *["same"] * 19) == 1
 
 
-def test_guessed_values_take_no_more_memory_than_real_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_speculative_reads_of_a_script_stop_at_the_transaction_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
     client.connection.server.database.transaction_bytes_max = 10_000
@@ -306,7 +307,7 @@ def test_only_its_own_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.Mon
         assert not thread.is_alive()
 
 
-def test_a_long_script_can_yield_after_select() -> None:
+def test_a_long_script_can_yield_the_event_loop_after_selecting_another_database() -> None:
     client = Clients().client()
     script = COUNT + "redis.call('SELECT', 1) redis.pcall('SADD', 's', unpack(ARGV)) redis.call('COPY', 's', 't') "
     script += "local all = redis.pcall('SORT', 't') return all.err or #all"
@@ -318,7 +319,8 @@ def test_a_long_script_can_yield_after_select() -> None:
 
 @pytest.fixture
 def short_commands_on_the_thread(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """Slow the wall clock, so that several commands fit into one step. The list shows which ran on the thread."""
+    """Slow the wall clock, so that several commands fit into one step. The returned list records for each command
+    whether it ran on the script's thread."""
     looks, start, found = count(), ScriptCalls._start, []
 
     def noting(self, arguments):
@@ -339,7 +341,7 @@ def test_most_short_commands_of_a_long_script_need_no_switch_of_threads(short_co
 
 @pytest.mark.usefixtures("short_commands_on_the_thread")
 @pytest.mark.parametrize(("keys_max", "bytes_max"), [(20, 1_000_000), (1_000, 2_000)])
-def test_short_commands_count_towards_the_limits(keys_max: int, bytes_max: int) -> None:
+def test_short_commands_of_a_long_script_count_towards_the_transaction_limits(keys_max: int, bytes_max: int) -> None:
     clients = Clients(1)
     clients.servers[1].database.limit_transactions(keys_max, bytes_max)
     script = "for _ = 1, 1e5 do end for i = 1, 40 do redis.pcall('SET', 'k' .. i, ARGV[1]) end"

@@ -32,7 +32,7 @@ def changing(session: Session) -> StagedRing:
 
 
 def ports(session: Session) -> set[int]:
-    """The client ports of all that CLUSTER SLOTS names."""
+    """Return the client ports of all nodes that CLUSTER SLOTS names."""
     return {node[1] for _, _, node in session.call("CLUSTER", "SLOTS")}
 
 
@@ -100,7 +100,7 @@ def test_failures_of_the_store_are_reported(command: list[str]) -> None:
         (["KV.TRANSFERS", "x"], "wrong number of arguments"),
     ],
 )
-def test_wrong_input_is_named_and_reaches_no_store(arguments: list[str], message: str) -> None:
+def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(arguments: list[str], message: str) -> None:
     session = Session()
     error = session.error(*arguments)
     assert error.startswith("ERR ")
@@ -109,7 +109,7 @@ def test_wrong_input_is_named_and_reaches_no_store(arguments: list[str], message
     assert session.call("PING") == b"PONG"
 
 
-def test_redis_clients_see_the_replicas_that_serve_reads() -> None:
+def test_during_a_membership_change_redis_clients_see_the_replicas_that_serve_reads() -> None:
     session = Session()
     ring = changing(session)
     session.store.data.ring = ring

@@ -71,7 +71,7 @@ def test_a_member_that_one_side_adds_again_survives_its_removal(clients: Clients
 
 
 def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: Clients) -> None:
-    """The removal takes what its side has seen: the score before the partition."""
+    """The removal cancels only what its side has seen, which is the score from before the partition."""
     clients.call(LEFT, "ZADD", "board", 100, "ada")
     clients.part()
     clients.call(LEFT, "ZREM", "board", "ada")

@@ -88,7 +88,7 @@ def test_each_expiry_event_is_published_once_and_not_early(conflicts: Any) -> No
     assert listener.events(2_000) == ["expired longer"]
 
 
-def test_fields_of_a_hash_have_their_own_events() -> None:
+def test_hash_fields_publish_their_own_keyspace_events() -> None:
     cluster = RedisServers()
     listener = subscriber(cluster)
     cluster.client(1, "HSET h a 1 b 2", "HPEXPIRE h 300 FIELDS 1 a", "HPEXPIRE h 700 FIELDS 1 b")
@@ -96,7 +96,7 @@ def test_fields_of_a_hash_have_their_own_events() -> None:
 
 
 @pytest.mark.extended
-def test_a_large_hash_announces_each_expiry_of_a_field() -> None:
+def test_a_large_hash_publishes_an_event_for_each_expired_field() -> None:
     cluster = RedisServers()
     writer = cluster.client(1, "HSET h " + " ".join(f"f{number} v" for number in range(3_000)))
     listener = subscriber(cluster)

@@ -95,7 +95,7 @@ def test_arguments_are_bounded_in_number_and_in_declared_size() -> None:
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n$%d\r\nabc" % (60 * limits.MIB), b"*60000\r\n$3\r\nabc\r\n"])
-def test_declared_lengths_allocate_nothing(data: bytes) -> None:
+def test_the_parser_allocates_no_memory_for_a_length_that_is_only_declared(data: bytes) -> None:
     tracemalloc.start()
     try:
         assert parse(data) == []

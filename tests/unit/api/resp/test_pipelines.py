@@ -34,7 +34,7 @@ def test_a_pipeline_has_a_bounded_number_of_requests_in_flight() -> None:
     assert session.connection.in_flight == 0
 
 
-def test_a_multi_key_command_counts_once_for_each_of_its_requests() -> None:
+def test_each_request_of_a_multi_key_command_counts_towards_the_in_flight_limit() -> None:
     session = Session()
     session.store.mode = "held"
     keys = [f"k{i}" for i in range(limits.FAN_OUT_REQUESTS_MAX)]
@@ -136,7 +136,7 @@ def test_a_long_pipeline_completes_on_a_slow_cluster(node: int) -> None:
     while len(replies) < len(lines):
         cluster.world.run(100)
         replies += session.replies()
-    # A node may take such slow replicas for silent. It then refuses a DEL, which must have changed nothing.
+    # A node may mistake such slow replicas for silent ones. It then refuses a DEL, which must have changed nothing.
     refused = [at for at in range(count, len(lines)) if str(replies[at]).startswith("UNAVAILABLE")]
     assert len(refused) < count // 10
     cluster.delay_ms = {}

@@ -36,7 +36,7 @@ def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCl
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS, MOVE])
 @pytest.mark.parametrize("done", [False, True])
-def test_an_undelivered_element_goes_to_one_other_client_after_marks_expire_and_the_ring_changes(
+def test_an_undelivered_element_is_delivered_once_even_after_commit_records_expire_and_the_ring_changes(
     pop: tuple[Any, ...], done: bool
 ) -> None:
     cluster, worker, outage = begin(pop, done)

@@ -1,4 +1,5 @@
-"""In an always-writable bucket, the element of a client that has left goes back once, whichever other node fails."""
+"""In an always-writable bucket, an element popped for a disconnected client is put back once, whichever other node
+fails."""
 
 from __future__ import annotations
 
@@ -35,7 +36,7 @@ POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "
 
 
 def leave_during(cluster: RedisCluster, node: int, take: str) -> Session:
-    """Returns when the pop is stored, and its client has closed the connection."""
+    """Start a pop, and return once it is stored and its client has closed the connection."""
     cluster.sent.clear()
     client = send(cluster, node, on_key(take))
     while not any(isinstance(message, LeaseEnd) for _, _, message in cluster.sent):
@@ -54,7 +55,7 @@ def size_after(cluster: RedisCluster, client: Session, size: str) -> Any:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
-def test_an_undelivered_element_is_put_back_whenever_the_fault_begins(
+def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
     add, member, take, size, origin, strict, count
 ) -> None:
     cluster = tagged_cluster(f"strict={strict}")
@@ -135,7 +136,9 @@ def test_a_node_that_cannot_store_the_key_retries_the_put_back_with_the_same_ver
         ("ZADD @ 7 new", "TTL @", -1),
     ],
 )
-def test_a_write_between_a_pop_and_its_put_back_survives(origin: str, meanwhile: str, read: str, wanted: Any) -> None:
+def test_a_write_survives_if_it_comes_between_a_pop_and_the_return_of_the_undelivered_element(
+    origin: str, meanwhile: str, read: str, wanted: Any
+) -> None:
     cluster = tagged_cluster("strict=true")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job; EXPIRE @ 5000; wait 10; PING"))
@@ -164,7 +167,9 @@ def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("meanwhile", ["PING", "ZADD @ 3 new"])
-def test_a_late_put_back_does_not_undo_the_ttl_of_the_bucket(origin: str, meanwhile: str) -> None:
+def test_putting_an_element_back_late_does_not_revive_members_that_the_bucket_ttl_expired(
+    origin: str, meanwhile: str
+) -> None:
     cluster = tagged_cluster("strict=true ttl=10")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job 2 expired; wait 10; PING"))
@@ -219,7 +224,7 @@ def test_an_undelivered_element_is_not_put_back_into_a_deleted_bucket(properties
     assert size_after(cluster, client, "EXISTS @") == (not is_deleted)
 
 
-def test_a_tombstone_is_kept_while_a_node_retries_a_put_back_that_it_replaced() -> None:
+def test_a_tombstone_is_not_collected_while_a_node_still_retries_putting_the_deleted_element_back() -> None:
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
     cluster = RedisCluster(anti_entropy=False, options=options)
     (first, _, _), (node,) = cluster.preference_list(b"{k}")
@@ -237,7 +242,7 @@ def test_a_tombstone_is_kept_while_a_node_retries_a_put_back_that_it_replaced() 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
+def test_an_undelivered_element_is_not_put_back_until_its_bucket_is_writable_again(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     transmit = cluster.transmit
@@ -258,7 +263,7 @@ def test_a_put_back_waits_while_its_bucket_is_read_only(conflicts: str) -> None:
 
 
 def held_in_memory() -> tuple[RedisCluster, Session, Callable[[], None]]:
-    """A put-back whose record reaches no replica until the returned function is called."""
+    """Start putting an element back, but keep its record from all replicas until the returned function is called."""
     cluster, node = without_a_replica()
     cluster.call(node, on_key("SADD @ job; wait 500; PING"))
     client, transmit = leave_during(cluster, node, "SPOP @"), cluster.transmit
@@ -267,7 +272,7 @@ def held_in_memory() -> tuple[RedisCluster, Session, Callable[[], None]]:
     return cluster, client, lambda: setattr(cluster, "transmit", transmit)
 
 
-def test_a_bucket_conversion_waits_for_a_pending_put_back() -> None:
+def test_a_bucket_conversion_waits_until_an_undelivered_element_is_put_back() -> None:
     cluster, client, let_go = held_in_memory()
     send(cluster, cluster.first, "KV.BUCKET b conflicts=none")
     cluster.world.run(20_000)
@@ -278,7 +283,7 @@ def test_a_bucket_conversion_waits_for_a_pending_put_back() -> None:
 
 
 @pytest.mark.extended
-def test_a_node_that_leaves_the_cluster_first_puts_the_element_back() -> None:
+def test_a_leaving_node_puts_an_undelivered_element_back_before_it_exits() -> None:
     cluster, client, let_go = held_in_memory()
     change = MembershipChange("leave", f"n{cluster.fallback}")
     node = cluster.nodes[cluster.second]

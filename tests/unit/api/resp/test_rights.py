@@ -39,7 +39,7 @@ def test_every_command_has_a_declared_right() -> None:
     assert [entry.name for entry in on_keys if ("readonly" in entry.flags) == ("write" in entry.flags)] == []
 
 
-def test_this_files_command_lists_cover_every_command() -> None:
+def test_the_command_lists_in_this_test_file_cover_every_command() -> None:
     """Each command that needs an admin, whatever its arguments, is tried below."""
     for_admins = {name.upper() for name, need in NEEDS.items() if need in (Need.ADMIN, Need.ACTION)}
     assert for_admins - {words[0] for words in OPERATORS} == set()
@@ -120,7 +120,7 @@ def test_a_scan_cursor_works_only_for_the_user_who_got_it() -> None:
     assert abs(second - first) > 1, "they are not counted"
 
 
-def test_changed_rights_hold_on_open_connections() -> None:
+def test_changed_rights_apply_to_open_connections() -> None:
     session = session_of()
     users = session.store.data.users
     session.server.logins.renew({**users, "shop": user(write=("payroll",))})
@@ -146,8 +146,8 @@ def test_removing_a_password_closes_only_the_connections_that_used_it() -> None:
     assert newer.call("SET", "carts:a", "v") == b"OK"
 
 
-def test_commands_after_a_login_wait_for_it() -> None:
-    """Clients send AUTH and the next commands in one piece."""
+def test_commands_pipelined_after_auth_wait_for_the_login_to_finish() -> None:
+    """Clients send AUTH and the next commands in a single write."""
     session = Session(password="sesame")
     held: list[Any] = []
     session.server.logins._worker = lambda work, done: held.append(lambda: done(work()))
@@ -164,7 +164,7 @@ def test_commands_after_a_login_wait_for_it() -> None:
 
 
 def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None:
-    """That holds even if another user has logged in, or the client has logged out, before it starts."""
+    """Another user may log in, or the client may log out, before the command starts."""
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     session.store.mode = "held"
@@ -188,7 +188,7 @@ def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None
     assert session.error("GET", "carts:x").startswith("NOAUTH")
 
 
-def test_a_refused_set_does_not_replace_the_queued_set_of_another_user() -> None:
+def test_a_forbidden_set_command_does_not_replace_the_queued_set_command_of_another_user() -> None:
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     session.store.mode = "held"

@@ -1,4 +1,4 @@
-"""Every command of the table, in every state of a connection, by a user who lacks the right to it."""
+"""A user without the right to a command is refused, for every command and in every state of a connection."""
 
 from __future__ import annotations
 
@@ -112,7 +112,9 @@ def test_the_test_covers_every_command_that_needs_a_right() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("state", STATES)
-def test_every_command_is_refused_and_audited(state: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_every_command_is_refused_and_audited_if_the_user_lacks_the_right(
+    state: str, caplog: pytest.LogCaptureFixture
+) -> None:
     for words in FORBIDDEN:
         session = Session(password="sesame")
         session.store.bucket_properties = lambda bucket, after=False: (  # type: ignore[method-assign]
@@ -182,7 +184,7 @@ def test_a_source_key_needs_the_read_right_and_a_target_key_the_write_right(text
 @pytest.mark.parametrize("subscribe", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
 @pytest.mark.parametrize("change", ["revoked", "deleted", "another user"])
 def test_no_message_is_delivered_after_the_right_to_its_channel_is_revoked(subscribe: str, change: str) -> None:
-    """Also while an unanswered command keeps the connection open."""
+    """Delivery stops even while an unanswered command keeps the connection open."""
     clients = Clients()
     logins = clients.servers[1].logins
     logins.renew({**USERS, "hr": user(write=("payroll", "carts"))})
@@ -198,7 +200,8 @@ def test_no_message_is_delivered_after_the_right_to_its_channel_is_revoked(subsc
 
 
 def test_a_channel_pattern_needs_the_rights_of_the_bucket_that_it_matches() -> None:
-    """With its escapes, this name is too long for a bucket, and looks like one in the default bucket."""
+    """With its escapes, the pattern's prefix is too long for a bucket name, and could be mistaken for a channel of the
+    default bucket."""
     clients = Clients()
     clients.servers[1].logins.renew({"shop": user(read=("default",))})
     assert logged_in(clients).call("PSUBSCRIBE", "\\p" * 40 + ":*").startswith("NOPERM")
@@ -213,7 +216,7 @@ def test_subscribers_cannot_see_the_scripts_of_other_users() -> None:
     assert listener.replies() == []
 
 
-def test_a_command_that_waits_for_its_key_loses_revoked_rights() -> None:
+def test_a_command_is_refused_if_its_right_is_revoked_while_it_waits_for_its_key() -> None:
     session = Session(password="sesame")
     session.server.logins.renew(USERS)
     session.store.mode = "held"

@@ -15,7 +15,7 @@ NAMES = sorted(b"%b%d" % (bucket, number) for bucket in (b"", b"carts:", b"stock
 
 
 def scanned(clients: list[Client], *command: Any) -> list[bytes]:
-    """Each page is asked of the next client."""
+    """Run a scan, sending the request for each page through the next client in turn."""
     cursor, found = b"0", []
     for client in cycle(clients):
         cursor, page = client.call(*command, cursor, "COUNT", 5)

@@ -40,6 +40,6 @@ def test_combining_a_small_and_a_large_set_does_not_read_all_of_the_large_one(cl
     assert len(rows) < (SIZE // 3 if "LIMIT" in line else 10)
 
 
-def test_the_small_collection_is_subtracted_from_all_of_the_large_one(client):
+def test_commands_that_need_the_whole_large_collection_still_see_all_its_members(client):
     assert len(client.call("SDIFF", "large", "small")) == SIZE - 2
     assert client.call("ZINTERCARD", 2, "large", "ranked") == SIZE

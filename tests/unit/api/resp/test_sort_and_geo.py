@@ -82,7 +82,7 @@ def test_another_client_is_answered_during_a_long_lcs():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("center", [(13, 52), (180, 84)])
-def test_a_geo_search_with_a_count_measures_few_members_and_finds_the_nearest(center, monkeypatch):
+def test_a_geo_search_with_a_count_computes_few_distances_and_finds_the_nearest_members(center, monkeypatch):
     client, random, measured, hits = Clients().client(), Random(1), [], geo._hits
     places = [
         ((center[0] + random.uniform(179, 181)) % 360 - 180, center[1] + random.uniform(-1, 1)) for _ in range(900)

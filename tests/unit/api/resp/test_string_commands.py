@@ -115,7 +115,9 @@ def test_increments_and_hset_give_the_same_reply_on_the_fast_path_and_the_genera
 
 
 @pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"], ["SET", "k", "v"]])
-def test_a_fast_path_write_is_repeated_only_while_its_collection_is_being_prepared(arguments: list[str]) -> None:
+def test_a_fast_path_write_is_retried_while_its_collection_is_being_prepared_but_not_after_an_unknown_outcome(
+    arguments: list[str],
+) -> None:
     session = Session()
     session.store.fail_next = [Failure("unknown", "may be done")]
     assert session.error(*arguments) == "UNKNOWN may be done"
@@ -202,7 +204,7 @@ def test_an_unknown_command_is_quoted_safely() -> None:
     assert len(error) < 200
 
 
-def test_commands_accept_several_keys() -> None:
+def test_multi_key_commands_accept_several_keys() -> None:
     session = Session()
     assert session.call("MSET", "a", 1, "carts:b", 2, "{c}d", 3, "a", 4) == b"OK"
     assert session.call("MGET", "a", "carts:b", "absent", "{c}d") == [b"4", b"2", None, b"3"]
@@ -212,7 +214,7 @@ def test_commands_accept_several_keys() -> None:
     assert session.call("MGET", "a", "carts:b", "{c}d") == [None] * 3
 
 
-def test_a_command_on_many_keys_has_a_bounded_number_in_flight() -> None:
+def test_a_command_on_many_keys_has_a_bounded_number_of_requests_in_flight() -> None:
     session = Session()
     count = 5 * limits.FAN_OUT_REQUESTS_MAX
     session.call("MSET", *[part for i in range(count) for part in (f"k{i}", i)])
@@ -238,7 +240,7 @@ def test_an_mget_that_exceeds_the_reply_size_limit_is_refused(monkeypatch: pytes
 
 
 def test_a_multi_key_write_that_partly_fails_has_an_unknown_outcome() -> None:
-    """Neither 'done' nor 'not done' would be true."""
+    """Some keys were written and others were not, so neither success nor failure would be accurate."""
     session = Session()
     session.store.fail_next = [FAILURE]
     assert session.error("MSET", "a", 1).startswith("UNAVAILABLE")
@@ -276,7 +278,7 @@ def test_a_key_named_twice_is_deleted_once() -> None:
     assert session.replies() == [1]
 
 
-def test_a_read_of_several_keys_that_fails_in_part_fails() -> None:
+def test_a_multi_key_read_fails_if_reading_any_key_fails() -> None:
     session = Session()
     session.store.fail_next = [FAILURE]
     assert session.error("MGET", "a", "b").startswith("UNAVAILABLE")

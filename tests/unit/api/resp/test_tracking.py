@@ -1,4 +1,4 @@
-"""A client that caches what it reads learns of every change, through any node, or is told to empty its cache."""
+"""A caching client gets an invalidation for every change, through any node, or is told to empty its cache."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""KV.TRANSACT."""
+"""The KV.TRANSACT command: conflicts, invalid clauses and rights."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from tests.unit.user_examples import PASSWORD, user
 
 
 def sent_together(session: Session, *commands: tuple[Any, ...]) -> list[Any]:
-    """Send all commands in one piece, as redis-py does with a pipeline: their replies, errors as texts."""
+    """Send all commands in one write, as redis-py does with a pipeline. Returns their replies, with errors as text."""
     session.transport.written.clear()
     session.receive(b"".join(command(*one) for one in commands))
     return [as_text(reply) for reply in session.replies()]
@@ -173,7 +173,7 @@ def test_each_command_needs_its_right_when_it_is_queued() -> None:
 
 
 def test_each_command_needs_its_right_again_when_it_runs() -> None:
-    """A change of users in between does not end the transaction either."""
+    """Changing the users between queueing and EXEC does not abort the transaction."""
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(write=("carts",))})
     session.call("AUTH", "shop", PASSWORD)

@@ -111,7 +111,9 @@ def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
 
 
 @pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
-def test_a_push_sends_no_message_for_a_key_without_waiters_or_with_old_nodes(level: int, key: str) -> None:
+def test_a_push_sends_no_wakeup_message_if_the_key_has_no_waiters_or_the_feature_level_is_too_old(
+    level: int, key: str
+) -> None:
     cluster = TransactionCluster(level=level)
     cluster.client(1).send(("BLPOP", key, 0))
     cluster.world.run(SOON_MS)

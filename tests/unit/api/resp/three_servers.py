@@ -44,7 +44,7 @@ class Client:
         self._transport.written.clear()
 
     def call(self, line: str) -> Any:
-        """Return the reply. That of SUBSCRIBE is its first confirmation."""
+        """Send a command and return its reply. For SUBSCRIBE, the reply is the first confirmation."""
         self.send(line)
         for _ in range(REPLY_MS_MAX):
             self.wait(1)

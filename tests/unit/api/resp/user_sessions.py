@@ -81,7 +81,7 @@ def key_commands(bucket: str) -> list[tuple[str, ...]]:
             found.append((entry.name, *destination, f"{1:019}", key, *rest))
         elif entry.first_key:
             found.append((entry.name, key, *["10"] * (entry.arguments_min - 2)))
-            if entry.last_key != 1:  # A second key that is not allowed counts as well.
+            if entry.last_key != 1:  # Also try the forbidden key as the second key.
                 keys = (*["carts:ok", "v"][: entry.key_step], *[key, "v"][: entry.key_step])
                 rest = max(entry.arguments_min - 1 - len(keys), -1 - entry.last_key)
                 found.append((entry.name, *keys, *["10"] * rest))

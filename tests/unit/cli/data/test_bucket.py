@@ -1,4 +1,4 @@
-"""`quorate bucket`: properties that hold immediately, and those for which data moves first."""
+"""`quorate bucket`: property changes that apply immediately, and those that must move data first."""
 
 from __future__ import annotations
 

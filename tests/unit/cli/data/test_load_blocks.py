@@ -1,4 +1,4 @@
-"""The blocks of `bucket load`, from the command's side to the replicas."""
+"""`bucket load` sends blocks of rows from the command line to the replicas."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Load:
         return reply
 
     def store(self, *rows: Row) -> list[Any]:
-        """Returns the rows that are left for puts."""
+        """Store the rows in blocks, and return those that must fall back to single puts."""
         return asyncio.run(self.blocks.store(list(rows)))
 
 

@@ -47,7 +47,7 @@ class FakeSink:
         fault = self.faults.get(self.calls)
         self._running += 1
         self.most = max(self.most, self._running)
-        # Rows end in another order than they began.
+        # Puts finish in a different order than they began.
         for _ in range(1 + sum(key) % 4):
             await asyncio.sleep(0)
         self._running -= 1
@@ -128,7 +128,7 @@ def test_an_import_can_be_interrupted_anywhere_and_resumed(
 @pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=20), st.integers(1, 3))
 @examples(25)
-def test_the_last_accepted_row_of_a_key_wins(
+def test_the_last_valid_row_for_a_key_determines_its_imported_value(
     tmp_path_factory: pytest.TempPathFactory, rows: list[tuple[str, bool]], concurrency: int
 ) -> None:
     """The reference model imports one row after the other."""
@@ -215,7 +215,7 @@ def test_requests_in_flight_and_the_bytes_of_a_batch_are_bounded(
 
 
 @pytest.mark.parametrize("kept", [0, 1, 2])
-def test_rejected_rows_after_the_journals_position_are_reported_once(tmp_path: Path, kept: int) -> None:
+def test_a_resumed_import_reports_each_rejected_row_only_once(tmp_path: Path, kept: int) -> None:
     journal = open_journal(tmp_path, b"")
     journal.save()
     for line in (1, 2, 3):

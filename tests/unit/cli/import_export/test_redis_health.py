@@ -44,7 +44,7 @@ def test_requests_to_redis_are_sized_to_fit_its_free_memory():
     assert checked(maxmemory=0) == ReplyLimits()
 
 
-def test_a_full_redis_is_imported_only_if_reading_it_evicts_no_key():
+def test_a_redis_at_its_memory_limit_is_imported_only_if_reading_it_evicts_no_key():
     with pytest.raises(CallerError, match="full"):
         checked(used_memory=100 * MIB)
     assert checked(used_memory=101 * MIB, maxmemory_policy="noeviction").page_bytes > 0

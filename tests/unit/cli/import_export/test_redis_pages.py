@@ -1,4 +1,4 @@
-"""The import from Redis reads lists and streams in pages that follow the size of their elements."""
+"""The import from Redis reads lists and streams in pages whose length adapts to the size of their elements."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def read_csv(text: str | bytes) -> list[Row | Rejected]:
 
 
 def check_resuming(name: str, body: bytes) -> None:
-    """From the position after any row, another reader gives the rest."""
+    """Check that a new reader, started at the position after any row, returns the remaining rows."""
     rows = open_text(name, body)
     positions = [(rows.offset, rows.line)]
     whole = []
@@ -92,7 +92,7 @@ def test_csv_rows_are_imported_as_json_objects() -> None:
     assert (second.line, json.loads(second.values[0].data)) == (4, {"id": "b", "name": "Bé"})
 
 
-def test_each_csv_mistake_rejects_one_row() -> None:
+def test_each_malformed_csv_row_is_rejected_individually() -> None:
     text = b'id,name\na,1\nb,"x"y\nc,1,2\nd\n\n\xff,1\n,1\ne,"never closed\nf,1\n'
     found = summary(read_csv(text))
     assert [line for line, _ in found] == [2, 3, 4, 5, 7, 8, 9, 10]

@@ -59,7 +59,7 @@ class Calls:
 
 
 def copied(tmp_path, kind, members, lost=-1, consumers=("ann",)):
-    """The values of a collection and of its copy."""
+    """Export and import a collection, and return the values of the original and of the copy."""
     cluster = TransactionCluster(1)
     client = cluster.client(1)
     for number, member in enumerate(members):
@@ -103,7 +103,7 @@ def test_the_pending_entries_of_a_large_stream_are_split_into_parts(tmp_path):
     [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET)],
     ids=["text", "set"],
 )
-def test_large_values_that_are_not_collections_still_abort_a_transaction(value, content_type):
+def test_an_oversized_value_that_is_not_a_collection_aborts_its_transaction(value, content_type):
     cluster = TransactionCluster(1)
     limit_values(cluster)
     commands = [("MULTI",), ("KV.PUT", "b:k", value, "TYPE", content_type), ("EXEC",)]

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.sources
 
 
 class SimulatedAccess:
-    """Stands for the cluster's access and its links. `meanwhile(command)` runs before each command."""
+    """Replaces the command line's access to the cluster. `meanwhile(command)` runs before each command."""
 
     password = None
 
@@ -73,7 +73,9 @@ class SimulatedAccess:
 
 
 @pytest.mark.extended
-def test_an_export_replaces_a_lost_snapshot_with_one_at_another_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_takes_a_new_snapshot_at_another_node_if_its_snapshot_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     scene, reads = SimulatedAccess(monkeypatch), count()
 
     def meanwhile(words: tuple[Any, ...]) -> None:

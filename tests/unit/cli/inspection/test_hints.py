@@ -147,7 +147,7 @@ def test_status_reports_a_plan_lagging_rings_and_mixed_versions(
     assert (found["transfers"], found["staleness"]) == (transfers, freshness)
 
 
-def test_strict_is_a_property_that_can_be_set(
+def test_the_strict_bucket_property_can_be_set(
     request: pytest.FixtureRequest, capfd: pytest.CaptureFixture[str]
 ) -> None:
     node = ScriptedNode(lambda command: b'$15\r\n{"strict":true}\r\n')

@@ -32,7 +32,7 @@ def texts(*arguments: Any) -> list[str]:
 
 
 def cells(*arguments: Any) -> dict[str, str]:
-    """Column → cell."""
+    """Return the cells of a status row, by column name."""
     return dict(zip(COLUMNS, texts(*arguments), strict=True))
 
 

@@ -92,7 +92,7 @@ def test_a_password_is_kept_and_can_be_changed(tmp_path: Path) -> None:
     assert plan_cluster(tmp_path, password="").cluster.password == ""
 
 
-def test_the_newest_node_copy_is_suggested_for_a_missing_cluster_file(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_cluster_file_suggests_the_newest_copy_that_a_node_holds(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=3, partitions=16)
     for name, version in (("n1", 1), ("n2", 5), ("n3", 2)):
         ring = replace(plan.cluster.ring, version=version)

@@ -60,7 +60,7 @@ def port(address: str) -> int:
 
 
 def become_member(host: WorkerHost, index: int) -> None:
-    """What the worker does when it starts."""
+    """Make the worker a member, as it does itself when it starts."""
     given = options(host, index)
     directory = DataDirectory.open(Path(given["--data"]))
     configuration = NodeConfiguration(name=given["--name"], cluster=given["--cluster"])
@@ -137,7 +137,7 @@ def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, ma
     )  # fmt: skip
 
 
-def test_workers_found_a_cluster_together_with_the_workers_of_other_hosts(
+def test_workers_create_a_cluster_together_with_the_workers_of_other_hosts(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
     """Each worker is started with the addresses of all, and its own among them."""

@@ -1,4 +1,4 @@
-"""What operators read at 80 columns: 30 nodes with long host names, problems first, one line for each node."""
+"""At 80 columns, the output for 30 nodes with long host names shows problems first, and one line for each node."""
 
 from __future__ import annotations
 

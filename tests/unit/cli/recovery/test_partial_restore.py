@@ -1,4 +1,4 @@
-"""Backups of one region, and merges that leave out a bucket, can have part of a transaction too."""
+"""A backup of one region, or a merging restore that skips a bucket, may restore only part of a transaction."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **state: Any) -> None:
-    """The backup has `regions`. The buckets `eu` and `us` stay in those regions, unless `copied` from eu to us."""
+    """Check a restore from a backup of `regions`. The buckets `eu` and `us` are each stored only in the region of that
+    name, unless `copied` from eu to us."""
     cluster = MembershipCluster(6, regions=("eu", "us"))
     cluster.world.run(2_000)
     for name in ("eu", "us"):
@@ -60,7 +61,7 @@ def test_a_backup_of_one_region_is_reported_as_lacking_writes_that_another_regio
 
 
 @pytest.mark.extended
-def test_a_merging_restore_that_skips_a_bucket_also_skips_buckets_that_shared_transactions() -> None:
+def test_a_merging_restore_refuses_to_load_only_some_of_the_buckets_that_may_share_transactions() -> None:
     check({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
     with pytest.raises(CallerError, match="bucket 'us', which this command does not load"):
         check({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
@@ -75,7 +76,7 @@ def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
     return Backup("19700101T000000Z", Path(), {"n1": part}, {}, **more), state
 
 
-def test_a_restore_of_transactions_fails_if_clients_overwrite_its_keys() -> None:
+def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
     left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
     whole = PartialRestore(backup, b"bank", b"copy", left_out, accepted=False)

@@ -1,4 +1,4 @@
-"""A merge leaves out the buckets that were emptied after the backup."""
+"""A merging restore skips the buckets that were emptied after the backup."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from quorate.metadata.bucket_epochs import wildcard
 from tests.unit.transaction_cluster import TransactionCluster
 
 
-def test_a_merge_leaves_out_the_buckets_that_a_flush_has_matched():
+def test_a_merging_restore_skips_buckets_that_were_flushed_after_the_backup():
     cluster = TransactionCluster(1)
     node = cluster.nodes[1]
     backed_up = node.view.metadata

@@ -93,7 +93,9 @@ def test_a_merging_restore_drops_no_siblings_and_adds_no_ttls(
 
 
 @pytest.mark.parametrize("present", ["siblings", "none"])
-def test_a_replacing_restore_converts_no_keys_that_a_rollback_needs(cluster: Cluster, present: str) -> None:
+def test_a_replacing_restore_refuses_to_change_the_conflicts_setting_of_keys_kept_for_rollback(
+    cluster: Cluster, present: str
+) -> None:
     cluster.table = before = BucketTable(defaults=BucketSettings(conflicts=present))
     table = BucketTable(buckets={b"first": BucketSettings(durability="fsync"), b"pay": BucketSettings(conflicts="lww")})
     with ClusterLink(cluster.address, None) as link:

@@ -1,4 +1,4 @@
-"""A restore applies every setting of the cluster, or names it."""
+"""A restore applies every setting of the cluster, or reports that it has not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""LINSERT writes one element, wherever it goes."""
+"""LINSERT writes only the new element, at any position in the list."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ def test_one_timely_answer_clears_suspicion_and_a_slow_one_does_not() -> None:
 
 
 def test_a_peer_that_answers_everything_long_after_its_timeout_is_suspected() -> None:
-    """A node that is slow does answer, only too late to be of use."""
+    """A slow node does answer, but too late to be useful."""
     detector = detector_with(2)
     for _ in range(1_000):
         detector.on_answer(2, 1.0)

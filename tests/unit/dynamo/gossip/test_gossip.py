@@ -92,7 +92,7 @@ def test_gossip_skips_nodes_that_are_down_and_a_lone_node_sends_nothing() -> Non
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("loss", "per_doubling", "besides"), [(0.0, 1.0, 2.0), (0.2, 2.0, 8.0)])
 @pytest.mark.parametrize("size", [8, 16, 64, pytest.param(256, marks=pytest.mark.slow)])
-def test_states_and_rings_reach_all_in_logarithmically_many_rounds(
+def test_gossip_spreads_states_and_rings_to_all_nodes_in_logarithmically_many_rounds(
     size: int, loss: float, per_doubling: float, besides: float
 ) -> None:
     cluster = GossipCluster(size, seed=size, loss=loss)
@@ -133,7 +133,7 @@ def test_gossiping_one_change_sends_only_a_small_part_of_the_table() -> None:
     assert cluster.largest_bytes < 256 * DIGEST_ENTRY.size / GROUPS + 50
 
 
-def test_states_that_fill_many_messages_arrive_page_by_page() -> None:
+def test_gossip_states_too_large_for_one_message_arrive_page_by_page() -> None:
     size = 300
     everyone = members(*range(1, size + 1))
     full, empty = node(1, everyone), node(2, everyone)
@@ -241,7 +241,7 @@ def test_conflicting_states_of_the_same_version_are_resolved_identically_everywh
     assert node(1, PAIR).receive(GossipStates(RING, [encode_state(said(1, 1_000, software="0.1.1"))], [])).refuted
 
 
-def test_the_highest_possible_generation_does_no_harm() -> None:
+def test_gossip_that_claims_the_highest_possible_generation_for_this_node_is_ignored() -> None:
     gossip = node(1, PAIR)
     heard = gossip.receive(GossipStates(RING, [encode_state(said(1, GENERATION_MAX, SEQUENCE_MAX))], []))
     assert not heard.refuted and gossip.own.generation == 1_000

@@ -1,4 +1,4 @@
-"""Gets and puts of one turn travel in batches, and each leaves its batch when anything unusual happens to it."""
+"""Gets and puts of one loop turn are sent in batches. A request that hits an unusual case continues alone."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ALWAYS = NodeOptions(batch_requests_min=1)
 
 
 def start(cluster: SmallCluster, requests: Sequence[GetRequest | PutRequest]) -> list[list[Any]]:
-    """Send all to node 1 in one turn. Returns the list of replies of each."""
+    """Send all requests to node 1 in one loop turn. Returns a list of replies for each request."""
     replies: list[list[Any]] = [[] for _ in requests]
     for request, own in zip(requests, replies, strict=True):
         if isinstance(request, GetRequest):
@@ -43,7 +43,7 @@ def start(cluster: SmallCluster, requests: Sequence[GetRequest | PutRequest]) ->
 
 
 def finish(cluster: SmallCluster, replies: list[list[Any]]) -> list[Any]:
-    """Each request is answered once, and leaves nothing behind."""
+    """Check that each request is answered once and leaves no pending state. Returns the replies."""
     cluster.world.run(1_500)
     node = cluster.nodes[1]
     assert [len(own) for own in replies] == [1] * len(replies)
@@ -225,7 +225,7 @@ def test_without_a_quorum_the_outcome_of_puts_is_unknown(trouble: str) -> None:
     assert [result.kind for result in results] == ["unknown"] * 8 + ["unavailable"] * (len(results) - 8)
 
 
-def test_late_replies_to_a_batch_still_count() -> None:
+def test_late_replies_to_a_batch_still_count_towards_the_quorum() -> None:
     cluster = cluster_with_keys()
     cluster.delay_ms = {2: 150, 3: 150}
     cluster.nodes[1].load.hedges.tokens = cluster.nodes[1].load.retries.tokens = -100.0

@@ -50,7 +50,7 @@ def test_a_non_idempotent_write_does_not_go_to_fallbacks_if_the_replicas_are_sil
 
 
 def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done() -> None:
-    """The fallback can be refused too, and its refusal says nothing of the node that fell silent."""
+    """The attempt on fallbacks can fail too, which says nothing about whether the silent node applied the write."""
     cluster = SmallCluster(5)
     write_replicas, (node, other) = cluster.preference_list(KEY)
     cluster.muted = set(write_replicas)

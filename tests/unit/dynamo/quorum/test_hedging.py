@@ -1,4 +1,4 @@
-"""When a get asks one more replica: the reminders, the budgets, and exact deadlines."""
+"""Hedged reads: when a get asks one more replica, the budgets that limit this, and exact deadlines."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.small_cluster import SmallCluster
 
 RETRY_MS = NodeOptions().retry_ms
 LATE_MS = 2 * TICK_MS + 1
-"""An operation may be called late by the wheel's granularity, never early."""
+"""A timer may fire late by the granularity of the timer wheel, but never early."""
 
 
 def start_get(cluster: SmallCluster, timeout_ms: int = 1_000, r: int = 2) -> list[object]:
@@ -47,7 +47,7 @@ def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count()
     assert not cluster.nodes[1].peers.requests.pending
 
 
-def test_a_read_without_a_hedge_token_is_retried_later_from_the_retry_budget() -> None:
+def test_a_read_uses_the_retry_budget_later_if_the_hedging_budget_is_empty() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
@@ -61,7 +61,7 @@ def test_a_read_without_a_hedge_token_is_retried_later_from_the_retry_budget() -
     assert (cluster.counter("reads_hedged"), cluster.counter("reads_retried")) == (0, 1)
 
 
-def test_a_read_without_hedge_or_retry_tokens_waits_for_its_deadline() -> None:
+def test_a_read_waits_for_its_deadline_if_the_hedging_and_retry_budgets_are_empty() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]
@@ -134,7 +134,7 @@ def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> 
 
 @pytest.mark.extended
 def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_within_10_percent() -> None:
-    """Speculative retries must not feed on themselves. Every message counts."""
+    """Speculative retries must not cause further retries. The test counts every message."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]

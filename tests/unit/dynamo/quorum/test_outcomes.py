@@ -1,4 +1,5 @@
-"""Outcomes are true: an acknowledged removal stays done, and a repeated write is never applied twice."""
+"""Reported outcomes are accurate: an acknowledged removal is never undone, and a retried write is never applied
+twice."""
 
 from __future__ import annotations
 
@@ -106,7 +107,7 @@ def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delet
 
 
 @pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
-def test_a_retry_of_a_forgotten_conditional_write_has_an_unknown_outcome(condition: int) -> None:
+def test_a_retried_conditional_write_has_an_unknown_outcome_if_its_operation_id_was_dropped(condition: int) -> None:
     cluster = OutcomeCluster(3, "none")
     if condition == IF_PRESENT:
         cluster.put(1, KEY, b"before")
@@ -391,7 +392,9 @@ def test_fallbacks_accept_a_retry_within_the_same_call_from_either_client(mark: 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("reachable", [0, 1, 2])
-def test_a_write_with_an_id_succeeds_before_a_partition_is_detected(conflicts: str, reachable: int) -> None:
+def test_a_write_with_an_operation_id_succeeds_in_a_partition_that_is_not_yet_detected(
+    conflicts: str, reachable: int
+) -> None:
     cluster = OutcomeCluster(5, conflicts)
     cluster.drops = messages_to(set(cluster.replicas) - {cluster.replicas[reachable]})
     assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
@@ -451,7 +454,7 @@ def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
     assert cluster.values(1, KEY) == [(later or b"") + b"!"]
 
 
-def test_a_late_attempt_is_garbage_collected_with_the_delete_that_replaced_it() -> None:
+def test_a_delayed_first_attempt_of_a_put_is_collected_with_the_tombstone_that_replaced_it() -> None:
     cluster = with_late_attempt("lww", None, options=OPTIONS)
     cluster.wait(GRACE_HOURS + 1)
     collect(cluster)

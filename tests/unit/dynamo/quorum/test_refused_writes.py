@@ -9,7 +9,7 @@ from quorate.values.crdt.messages import PartialWrite
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import RedisCluster
 
-# What the coordinator holds, the write that it misses, and the command that must fail.
+# Each case lists what the coordinator holds, the write that it misses, and the command that must fail.
 REFUSALS = [
     ("EXISTS b:k", "KV.PUT b:k text TYPE text/plain", "HSET b:k a 1"),
     ("SET b:k 5", "KV.PUT b:k text TYPE text/plain", "INCR b:k"),
@@ -58,7 +58,7 @@ def test_a_lagging_coordinator_gives_a_sequential_client_the_right_error(before:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS[2:])
-def test_a_refused_write_that_was_already_stored_has_an_unknown_outcome_and_loses(
+def test_a_write_refused_after_it_was_stored_has_an_unknown_outcome_and_does_not_replace_the_value(
     before: str, missed: str, line: str
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -81,13 +81,13 @@ def test_an_increment_adds_to_a_put_that_its_coordinator_missed() -> None:
 
 
 @pytest.mark.sources
-def test_a_replica_that_hides_a_missed_put_is_caught() -> None:
+def test_the_tests_catch_a_replica_that_does_not_report_a_put_that_the_coordinator_missed() -> None:
     with caught("what-a-coordinator-has-missed-is-not-reported"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
 
 @pytest.mark.sources
-def test_a_second_round_that_keeps_the_first_reply_is_caught() -> None:
+def test_the_tests_catch_a_second_write_round_that_returns_the_reply_of_the_first() -> None:
     with caught("a-second-round-keeps-the-first-reply"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 

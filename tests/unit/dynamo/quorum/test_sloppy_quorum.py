@@ -167,7 +167,7 @@ def test_a_read_finds_a_value_that_only_fallbacks_hold() -> None:
     assert all(place[0] != Space.DATA for number in fallbacks for place in cluster.engines[number].data)
 
 
-def test_a_read_asks_fallbacks_before_suspects_that_are_connected_and_silent() -> None:
+def test_a_read_asks_fallbacks_before_suspected_replicas_that_are_connected_but_silent() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     reader = write_replicas[0]
@@ -195,7 +195,7 @@ def test_a_strict_bucket_does_not_trust_a_not_found_reply_from_a_fallback() -> N
     assert result.kind == "unavailable"
 
 
-def test_a_slow_replica_is_replaced_after_the_retry_time_within_the_budget() -> None:
+def test_a_fallback_replaces_a_slow_replica_after_the_retry_delay_if_the_retry_budget_allows() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]
@@ -221,7 +221,7 @@ def test_a_slow_replica_is_replaced_after_the_retry_time_within_the_budget() -> 
 
 
 def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
-    """The hint may have been delivered since, which turns two copies into one."""
+    """The fallback may already have delivered its hint to the replica, leaving one copy instead of two."""
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.delay_ms = dict.fromkeys(write_replicas[1:], 300)
@@ -239,7 +239,7 @@ def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
 
 
 @pytest.mark.sources
-def test_a_fallback_that_is_counted_in_addition_to_its_replica_is_caught() -> None:
+def test_the_tests_catch_a_fallback_that_is_counted_in_addition_to_its_replica() -> None:
     with caught("a-fallback-counts-beside-its-home"):
         test_a_slow_replica_and_its_fallback_count_as_one()
 

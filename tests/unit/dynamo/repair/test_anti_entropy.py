@@ -39,7 +39,7 @@ def test_replicas_converge_automatically_and_then_exchange_only_root_hashes() ->
 @pytest.mark.extended
 def test_anti_entropy_visits_each_peer_in_turn_and_a_returning_one_first() -> None:
     cluster = SmallCluster(size=4, anti_entropy=True)
-    cluster.world.run(10_000)  # New connections wake exchanges out of turn.
+    cluster.world.run(10_000)  # New connections trigger exchanges ahead of schedule.
     cluster.sent.clear()
     cluster.world.run(120_000)
     asked = [target for sender, target, message in cluster.sent if sender == 1 and isinstance(message, TreeRoots)]

@@ -1,4 +1,4 @@
-"""Joins and restores move blocks of records, and keep what single writes guarantee."""
+"""Joins and restores move records in blocks, with the same guarantees as single writes."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ def bytes_at_3(cluster: SmallCluster) -> bytes | None:
     return cluster.engines[3].data.get((Space.DATA, stored_key(cluster, KEY)))
 
 
-def test_a_damaged_record_is_removed_after_comparisons_with_all_other_replicas() -> None:
+def test_a_damaged_record_is_removed_only_after_no_other_replica_turns_out_to_have_a_copy() -> None:
     cluster = damaged_at_3(holders=())
     exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 2 may have it"

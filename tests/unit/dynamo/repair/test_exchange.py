@@ -70,7 +70,7 @@ def test_equal_replicas_exchange_only_root_hashes() -> None:
 
 
 @pytest.mark.slow
-def test_traffic_is_proportional_to_the_difference() -> None:
+def test_repair_traffic_is_proportional_to_the_difference_between_replicas() -> None:
     moved: dict[int, int] = {}
     for lost in (5, 50):
         cluster = SmallCluster(size=2, partitions=64)
@@ -117,7 +117,7 @@ def test_writes_during_an_exchange_lose_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_a_wiped_replica_is_filled() -> None:
+def test_a_wiped_replica_gets_all_records_in_an_exchange() -> None:
     cluster = SmallCluster(size=3, partitions=8)
     for key in names(600):
         cluster.put(1, key, b"v", w=3)
@@ -135,7 +135,7 @@ def test_a_wiped_replica_is_filled() -> None:
     assert all(len(reply.records) <= EXCHANGE_RECORDS_MAX for reply in sent(cluster, LeafKeysReply))
 
 
-def test_a_wiped_peer_is_filled() -> None:
+def test_an_exchange_sends_all_records_to_a_wiped_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(1_500):
         plant(cluster, 1, key, record_of(b"v"))
@@ -232,7 +232,7 @@ def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after
     assert not any(node.peers.requests.pending for node in cluster.nodes.values())
 
 
-def test_a_silent_peer_costs_one_timeout() -> None:
+def test_an_exchange_with_a_silent_peer_ends_after_one_timeout() -> None:
     cluster = diverged_replicas(seed=4, count=20)
     cluster.muted = {2}
     figures = exchange(cluster, 1, 2)
@@ -326,8 +326,9 @@ def test_a_repair_of_one_bucket_repairs_only_that_bucket() -> None:
         ]
 
 
-def test_a_record_stored_without_a_known_digest_counts_once() -> None:
-    """A sibling of another epoch of the very same member, as after a wipe: merged, never replaced."""
+def test_an_exchange_keeps_siblings_from_two_epochs_of_the_same_member() -> None:
+    """A member writes under a new epoch after a wipe. That sibling is merged with its earlier one, and does not replace
+    it."""
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"first life", member=1))
     second = record_of(b"second life", member=1)

@@ -1,4 +1,5 @@
-"""Both sides of an exchange respect their bounds, their pace and the order on the disk, and refuse invalid messages."""
+"""Both sides of an exchange respect size and rate limits, write records before sending them, and refuse invalid
+messages."""
 
 from __future__ import annotations
 
@@ -262,8 +263,8 @@ def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
 def with_answers(
     change: Callable[[SmallCluster, LeafKeysReply], LeafKeysReply], keys: int = 40
 ) -> tuple[SmallCluster, list[bytes]]:
-    """A cluster in which node 1 holds `keys`, half of them alone, and gets the changed answers of node 2; and the
-    storage keys."""
+    """Return a cluster and its storage keys. Node 1 holds `keys` keys and node 2 half of them. `change` alters the
+    answers of node 2."""
     cluster = SmallCluster(size=2, partitions=2)
     for index, key in enumerate(names(keys)):
         plant(cluster, 1, key, record_of(b"v"))
@@ -304,7 +305,7 @@ def test_a_record_of_another_partition_is_refused() -> None:
     assert (figures.complete, figures.failed, figures.sent) == (False, 2, 20)
 
 
-def test_a_key_that_was_not_listed_is_not_sent_in_an_exchange() -> None:
+def test_an_exchange_does_not_send_a_key_that_the_peer_requests_but_was_never_offered() -> None:
     cluster, places = with_answers(
         lambda cluster, reply: msgspec.structs.replace(reply, wanted=sorted(held(cluster, 1)))
     )

@@ -1,4 +1,4 @@
-"""On a steady ring in one region, the paper's view and that of a full node give the same answers."""
+"""On a steady ring in one region, the minimal ring view of `dynamo/` places keys exactly as a full node does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""While a node bootstraps, its missing keys never count as answers, and all its data comes back."""
+"""A bootstrapping node's "not found" never counts towards a quorum, and the node recovers all its data."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_new_cluster_needs_no_bootstrap() -> None:
 
 
 @pytest.mark.extended
-def test_a_new_cluster_reports_no_key_as_absent_until_all_nodes_have_started() -> None:
+def test_a_new_cluster_does_not_report_keys_as_absent_until_all_nodes_have_started() -> None:
     """The cluster could also be an old one that has lost two disks."""
     cluster = SmallCluster(anti_entropy=True)
     for number in cluster.nodes:
@@ -374,7 +374,7 @@ def test_no_partition_finishes_its_bootstrap_without_a_peer() -> None:
     assert isinstance(cluster.get(3, KEYS[0], r=1), Failure)
 
 
-def test_a_record_that_no_replica_can_read_does_not_hold_back_its_partition() -> None:
+def test_a_record_that_no_replica_can_read_does_not_block_the_bootstrap_of_its_partition() -> None:
     cluster = cluster_with_data()
     put_raw(cluster, 1, b"bad", b"\xc1")
     restart_with_empty_disk(cluster, 3)
@@ -382,7 +382,7 @@ def test_a_record_that_no_replica_can_read_does_not_hold_back_its_partition() ->
     assert all(cluster.values(3, key, r=3) == [b"v-" + key] for key in KEYS)
 
 
-def test_a_record_that_fails_to_be_read_locally_holds_back_its_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_local_read_failure_blocks_the_bootstrap_of_its_partition(monkeypatch: pytest.MonkeyPatch) -> None:
     """A later attempt may be able to store the record."""
     cluster = cluster_with_data()
     restart_with_empty_disk(cluster, 3)

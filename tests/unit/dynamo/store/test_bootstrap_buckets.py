@@ -21,8 +21,8 @@ from tests.unit.exchange_cluster import exchange, plant, record_of
 from tests.unit.small_cluster import SmallCluster
 
 
-def test_a_bootstrap_does_not_hold_back_a_key_with_one_replica() -> None:
-    """There is no other replica to fill it from."""
+def test_a_key_with_one_replica_is_served_during_a_bootstrap() -> None:
+    """No other replica exists to copy the key from, so waiting would not help."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     set_bucket(cluster, b"one", n="1", r="1", w="1")
     for key in KEYS:

@@ -173,7 +173,7 @@ def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() ->
 
 
 def test_a_store_that_may_have_lost_writes_does_not_wait_for_peers_that_are_down() -> None:
-    """The copy lacks only a few seconds of writes."""
+    """Such a store lacks only a few seconds of writes."""
     cluster = after_a_power_cut()
     cluster.kill(2)
     cluster.join(1)

@@ -156,7 +156,7 @@ def test_trees_are_ready_immediately_after_a_restart(bench: TreeFixture, clean: 
         assert bench.exact()
 
 
-def test_a_record_that_replaced_a_damaged_one_counts_once_after_a_crash(bench: TreeFixture) -> None:
+def test_a_record_that_replaced_a_damaged_one_is_hashed_into_the_tree_once_after_a_crash(bench: TreeFixture) -> None:
     bench.restart()
     bench.damage(KEYS[2])
     bench.write(KEYS[2], b"second")
@@ -217,7 +217,7 @@ def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Tre
 
 @pytest.mark.sources
 @pytest.mark.parametrize("written", range(5))
-def test_a_write_during_a_tree_scan_counts_once(bench: TreeFixture, written: int) -> None:
+def test_a_write_during_a_tree_scan_is_hashed_into_the_tree_once(bench: TreeFixture, written: int) -> None:
     """The key is behind, at or ahead of the scan, and is written in the same turn or long before the next step."""
     for turns in (0, 1):
         bench.walk_past(3)
@@ -249,7 +249,7 @@ def test_a_removal_updates_the_tree(bench: TreeFixture) -> None:
 
 
 @pytest.mark.sources
-def test_a_removal_during_the_scan_is_counted_correctly(bench: TreeFixture) -> None:
+def test_a_removal_during_a_tree_scan_leaves_the_tree_exact(bench: TreeFixture) -> None:
     records = bench.node.storage.records
     for place in (0, 2, 4):
         bench.walk_past(3) if place < 4 else bench.trees.rebuild(1)
@@ -296,7 +296,9 @@ def test_a_damaged_record_counts_as_absent_at_any_stage_of_a_tree_scan(bench: Tr
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: TreeFixture, at_once: bool) -> None:
+def test_a_record_that_repair_writes_over_a_damaged_one_is_included_in_the_tree(
+    bench: TreeFixture, at_once: bool
+) -> None:
     bench.damage(KEYS[2])
     if not at_once:
         assert not bench.read(KEYS[2])
@@ -311,7 +313,7 @@ def test_a_record_that_repair_writes_over_a_damaged_one_counts_again(bench: Tree
     assert bench.exact()
 
 
-def test_a_record_that_can_be_read_again_counts_again(bench: TreeFixture) -> None:
+def test_a_damaged_record_that_becomes_readable_is_included_in_the_tree_again(bench: TreeFixture) -> None:
     mend = bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     bench.settle()
@@ -338,7 +340,7 @@ def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
 
 
 @pytest.mark.sources
-def test_untrackable_amounts_of_damage_only_cause_extra_scans(
+def test_hash_trees_stay_exact_if_more_keys_are_damaged_than_can_be_tracked(
     bench: TreeFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trees_module, "DAMAGED_KEYS_MAX", 2)
@@ -392,6 +394,6 @@ def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: TreeFixture
 
 
 @pytest.mark.sources
-def test_a_tree_that_misses_a_removal_is_caught(bench: TreeFixture) -> None:
+def test_the_tests_catch_a_hash_tree_that_misses_a_removal(bench: TreeFixture) -> None:
     with caught("trees-do-not-hear-of-removals"):
         test_a_removal_updates_the_tree(bench)

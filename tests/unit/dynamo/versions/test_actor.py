@@ -64,7 +64,8 @@ def test_epochs_are_issued_in_order_and_only_below_the_reserved_ceiling() -> Non
 @examples(30)
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 9)), max_size=20))
 def test_no_actor_id_is_issued_twice_over_any_number_of_crashes(incarnations: list[tuple[int, int]]) -> None:
-    """Each incarnation reserves a block, mints some of it, and crashes; only the ceiling was made durable."""
+    """Each incarnation reserves a block of epochs, issues some of them, and crashes. Only the block's end is
+    durable."""
     durable = first_epoch(NOW_MS, 1)
     minted = []
     for block, count in incarnations:

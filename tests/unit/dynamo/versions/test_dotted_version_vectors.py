@@ -1,4 +1,4 @@
-"""The paper's algebra and put, without any of a full node's extensions."""
+"""Versioning and puts as in the Dynamo paper, without the extensions of a full node."""
 
 from itertools import permutations
 from types import SimpleNamespace

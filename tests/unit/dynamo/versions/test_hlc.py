@@ -70,7 +70,7 @@ def test_an_older_timestamp_from_a_peer_does_not_change_the_clock() -> None:
 def test_an_event_is_later_than_all_that_it_has_seen_whatever_the_wall_clocks_do(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
-    """Three clocks; each step observes or follows a time that any of them made, then ticks on its own."""
+    """In each step, one of three clocks observes or follows a timestamp from any of them, and then ticks."""
     clocks = [HybridLogicalClock(SKEW_MAX_MS) for _ in range(3)]
     latest = [0, 0, 0]  # what each clock must stay later than
     trusted_ms = [0, 0, 0]  # how far ahead its own wall clock alone could have brought it

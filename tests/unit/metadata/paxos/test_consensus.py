@@ -237,7 +237,9 @@ FOREIGN = msgspec.structs.replace(ring(9), cluster_id="d" * 32)
 
 
 @pytest.mark.parametrize("told", [None, ring(1), ring(9, ()), FOREIGN])
-def test_a_refusal_without_a_newer_ring_counts_as_a_plain_refusal(told: RingValue | None) -> None:
+def test_a_refusal_that_claims_a_newer_ring_but_carries_none_counts_as_an_ordinary_refusal(
+    told: RingValue | None,
+) -> None:
     proposer = attempt()
     refused = rc.Refusal(proposer.base.id, proposer.ballot, Reason.OUTDATED, ring=told)
     proposer.on_reply(2, refused)
@@ -263,7 +265,7 @@ def test_a_voter_that_is_behind_is_sent_the_ring_a_bounded_number_of_times() -> 
     assert sent == [[question]] * CATCH_UPS_MAX + [[], []]
 
 
-def test_an_attempt_reports_that_it_is_late_only_once() -> None:
+def test_a_proposal_attempt_that_has_timed_out_ignores_later_replies() -> None:
     proposer = attempt()
     proposer.on_timeout()
     assert proposer.outcome is not None
@@ -281,7 +283,7 @@ def test_a_restarted_proposer_does_not_reuse_a_ballot() -> None:
     assert save(node.begin(ring(2, body=b"beside"))).ballot > ballot
 
 
-def test_a_member_that_may_not_propose_gets_advice() -> None:
+def test_a_member_that_may_not_propose_a_ring_gets_an_error_with_advice() -> None:
     with pytest.raises(CallerError, match="Plan the change again"):
         chain(1, ring(2)).begin(ring(2))
     for node in (chain(1, ring(1), Memory.LOST), chain(4, ring(1)), chain(1, ring(1), Memory.ABSTAINING)):
@@ -366,12 +368,12 @@ def test_ballots_are_ordered_by_round_and_then_by_member() -> None:
 
 
 @pytest.mark.sources
-def test_a_proposer_that_ignores_votes_is_caught() -> None:
+def test_the_tests_catch_a_proposer_that_ignores_votes() -> None:
     with caught("a-proposer-ignores-earlier-votes"):
         test_a_proposer_adopts_the_highest_vote_among_the_promises()
 
 
 @pytest.mark.sources
-def test_a_voter_that_stores_no_vote_is_caught() -> None:
+def test_the_tests_catch_a_voter_that_does_not_store_its_vote() -> None:
     with caught("a-voter-does-not-note-its-vote"):
         test_a_promise_is_binding_and_reports_the_earlier_vote()

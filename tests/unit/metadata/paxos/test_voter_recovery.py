@@ -283,7 +283,8 @@ def test_a_recovery_that_not_all_voters_answered_may_have_missed_a_forced_ring()
 def test_a_recovery_that_all_voters_answered_stays_valid_through_later_rings(
     answering: tuple[int, ...], memory: Memory
 ) -> None:
-    """A forced ring that leaves out what was decided after the loss may be as old as the ring before that."""
+    """A forced ring can drop decisions made after the disk was lost, so it may be as old as the ring before the
+    loss."""
     one, two = (ring(version, (1, 2, 3, 4, 5, 6)) for version in (1, 2))
     left = (1, 2, 3, 4, 5)
     for base, expected in ((one, memory), (two, Memory.RECOVERED)):

@@ -1,4 +1,4 @@
-"""Changes of the ring that are no ordinary plans: a member that moves, and a ring that an operator forces."""
+"""Ring changes outside ordinary plans: a member's new address, and a ring that an operator forces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which buckets could lose acknowledged writes with one host, and what the operator is told to do."""
+"""Which buckets could lose acknowledged writes if one host is lost, and the advice that the operator gets."""
 
 from __future__ import annotations
 

@@ -116,7 +116,7 @@ def test_moving_token_owners_needs_stages_even_if_all_members_are_replicas() -> 
 # Plans.
 
 
-def test_a_plan_lists_the_data_that_moves() -> None:
+def test_a_plan_lists_the_data_that_will_move_between_members() -> None:
     ring = ring_of(3, 64)
     plan = plan_join(ring, [member(4)], [DEFAULT, Quorum(1, 1, 1)])
     assert plan.fewest_moves == len(plan.moves) == 16
@@ -269,7 +269,7 @@ def test_wait_messages_use_the_right_singular_and_plural(waiting: Waiting, text:
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
-def test_a_plan_is_paced_by_the_smallest_quorums_that_guarantee_consistency() -> None:
+def test_a_plan_waits_only_for_the_quorums_of_buckets_whose_reads_and_writes_overlap() -> None:
     second = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
     assert may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 1)]) is None
@@ -307,7 +307,7 @@ def test_a_new_replica_is_complete_when_it_has_every_surviving_write(n: int) -> 
                     assert filled or not complete or not compared, "and no later than that"
 
 
-# Races, as schedules of the model.
+# Races, written as sequences of steps in the model.
 
 
 def play(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
@@ -356,7 +356,8 @@ def joint_tally(sides, asked, gone) -> PutTally:
 
 
 def joint_put(strict: bool, dead: tuple[int, ...]) -> int:
-    """The verdict of a put in READ_OLD of {1, 2, 3} to {4, 1, 2}, of five nodes of which some are dead."""
+    """Return the verdict of a put in stage READ_OLD while replicas change from {1, 2, 3} to {4, 1, 2}. Node 5 is the
+    fallback."""
     placed = JointPlacements(ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]).of(0, 3)
     assert placed.sides == ((1, 2, 3), (4, 1, 2)) and placed.fallbacks == (5,)
     asked = {home: home for home in placed.write_replicas if home not in dead or strict}
@@ -425,7 +426,7 @@ def test_preference_lists_are_full_at_every_step_of_a_join_and_no_unfilled_node_
 
 
 def test_a_joining_node_is_not_added_to_a_short_list_of_old_replicas() -> None:
-    """Two nodes, n = 3: the newcomer is no replica of the side before, although a place is free there."""
+    """With two nodes and n=3, the old replica list has a free place, but the newcomer must not take it."""
     ring = ring_of(2)
     placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT])))
     for partition in range(16):
@@ -433,7 +434,7 @@ def test_a_joining_node_is_not_added_to_a_short_list_of_old_replicas() -> None:
         assert (sorted(placed.sides[0]), sorted(placed.sides[1])) == ([1, 2], [1, 2, 3])
 
 
-def test_settling_a_ring_without_a_plan_keeps_its_history() -> None:
+def test_a_ring_change_without_a_plan_keeps_the_list_of_departed_members() -> None:
     ring = msgspec.structs.replace(ring_of(3), departed=[Departed(9, "9" * 32)])
     side = plan_weight(ring, [1], 3, [DEFAULT]).after
     assert steady_ring(ring, side).departed == ring.departed

@@ -1,4 +1,4 @@
-"""The next metadata: a bucket's n, r and w change only by a plan, and more hosts raise the default n."""
+"""How metadata changes: a bucket's n, r and w change only through a plan, and more hosts raise the default n."""
 
 from __future__ import annotations
 

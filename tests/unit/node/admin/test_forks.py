@@ -1,4 +1,4 @@
-"""Forks of the ring: what is kept of both sides."""
+"""Which decisions survive when two forked rings are reconciled."""
 
 from __future__ import annotations
 

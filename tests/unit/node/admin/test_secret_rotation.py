@@ -126,7 +126,8 @@ def test_a_newly_joined_node_is_sent_the_secrets() -> None:
 
 
 def test_a_departed_node_is_disconnected_by_a_member_that_missed_the_start_of_the_rotation() -> None:
-    """The node learns of the whole rotation at once, and never sees a ring with both pairs."""
+    """The member learns of the whole rotation in one step, and never sees a ring with both the old and the new
+    secrets."""
     cluster = MembershipCluster(5)
     cluster.begin(1, MembershipChange("leave", "n5"))
     cluster.run_until(lambda: all(5 not in cluster.nodes[n].view.names for n in (1, 2, 3, 4)), "it has left")

@@ -1,4 +1,5 @@
-"""Detached copies of all stores (`server.cluster.detaching`) hold registers of different moments."""
+"""Detached copies of the stores (`server.cluster.detaching`) were taken at different times, so their registers may
+differ."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""A node that forwards a register write repeats it if the proposer fails: it is done once, and has its true reply."""
+"""A node retries a forwarded register write if the proposer fails. The write is applied once, and gets its original
+reply."""
 
 from __future__ import annotations
 
@@ -115,7 +116,7 @@ def test_a_first_attempt_that_arrives_after_its_retry_is_not_applied(later_write
 
 @pytest.mark.parametrize(("attempt", "rings_ago"), [(1, 0), (0, 1)], ids=["a repeat", "a late first attempt"])
 def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt: int, rings_ago: int) -> None:
-    """It may still serve clients, but registers keep no receipts for it."""
+    """The departed node may still serve clients, but registers keep no receipts for it."""
     scene = ForwardingScenario()
     version = scene.cluster.nodes[scene.proposer].view.version
     first = Delivery(member=9, incarnation=1, number=1, floor=1, ring_version=version)
@@ -226,7 +227,7 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
 
 
 @pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
-def test_a_write_with_a_longer_timeout_outlasts_a_stall_unless_it_has_an_operation_id(
+def test_a_write_with_a_long_timeout_waits_out_a_stall_unless_it_has_an_operation_id(
     operation: int, is_done: bool
 ) -> None:
     scene = ForwardingScenario(options=NodeOptions(request_timeout_ms=30_000))

@@ -42,7 +42,7 @@ def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
 
 
 def test_a_write_is_still_recognised_after_its_version_vector_is_shortened() -> None:
-    """A proposer looks for its own event after others have built on it."""
+    """A proposer checks whether its own write was applied, after other writes have built on it."""
     dot, latest = (make_actor(1, 5), 1), make_actor(3, 1_000)
     clock = {dot[0]: dot[1], **{make_actor(3, 100 + number): 1 for number in range(CLOCK_ENTRIES_MAX)}}
     base = Record(clock, [Sibling(*dot, 1, b"1")])

@@ -159,7 +159,7 @@ def test_siblings_from_before_a_conversion_are_read_as_the_latest_value() -> Non
     assert put(cluster, 3, b"3", context=seen.context, condition=IF_UNCHANGED).done
 
 
-def test_a_replica_lost_before_the_proposal_is_sent_does_not_count() -> None:
+def test_a_write_succeeds_if_a_replica_is_lost_just_before_the_proposal_is_sent() -> None:
     cluster = new_cluster()
     first, other = cluster.preference_list(b"k")[0][:2]
     put(cluster, first, b"1")

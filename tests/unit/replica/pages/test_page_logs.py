@@ -1,4 +1,4 @@
-"""The pages of a busy collection are logged as patches, and only those that last are stored."""
+"""The pages of a busy collection are logged as patches, and only pages that are not soon replaced are stored."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_logged_changes_survive_a_crash_of_all_nodes(conflicts: Conflicts):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4)]])
-def test_trees_stay_whole_under_logged_and_direct_writes_crashes_and_collections(seed: int, caplog):
+def test_page_trees_stay_complete_through_logged_and_direct_writes_crashes_and_garbage_collection(seed: int, caplog):
     cluster, rng, model = cluster_of("siblings" if seed % 2 else "none", fanout=3), random.Random(seed), {}
     first, *others = cluster.preference_list(b"k")[0]
     for _ in range(40):

@@ -41,9 +41,9 @@ def test_an_unfinished_confirmation_does_not_count_as_a_missed_collection() -> N
     assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed
 
 
-def test_a_late_confirmation_request_is_refused() -> None:
-    """Restored to a state between the two, the store would wrongly count as having taken part in the first
-    collection."""
+def test_a_request_to_confirm_a_collection_no_newer_than_the_last_confirmed_one_is_refused() -> None:
+    """Otherwise a store that is restored to a state between the two confirmations would wrongly count as having taken
+    part in the earlier collection."""
     store = CollectionStamps({})
     store.confirm((0,), at(20))
     assert not store.may_confirm((0,), at(10)) and not store.may_confirm((1, 0), at(20))

@@ -60,7 +60,8 @@ class Node:
         return progress
 
     def copy_store(self, copy: Path) -> None:
-        """As `RocksDbEngine.copy_to`, without the process that opens each copy: here nothing changes in between."""
+        """Like `RocksDbEngine.copy_to`, but without the process that opens each copy, because the store is idle
+        here."""
         for family in self.engine._families:
             family.flush()
         copy.mkdir()

@@ -121,7 +121,7 @@ def test_backup_parts_from_before_and_after_a_conversion_cannot_be_combined(buck
 
 
 def test_a_backup_needs_the_single_node_of_a_deciding_region() -> None:
-    """It decides writes alone, whatever the bucket's w. The other regions only have copies."""
+    """That node decides writes alone, whatever the bucket's w. The other regions only have copies."""
     defaults = BucketProperties(conflicts="none", strict=True)
     known = SmallCluster(3, regions=["eu", "us", "us"], defaults=defaults).nodes[1].view.metadata
     assert uncovered_partitions(known, dict.fromkeys([1, 2, 3], ())) == 0

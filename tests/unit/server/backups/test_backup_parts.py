@@ -96,7 +96,7 @@ def test_a_backup_folder_holds_one_clusters_backups_in_order(node: Node) -> None
 def test_only_one_of_two_clusters_can_claim_a_new_backup_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both make their first backup in it in the same second: neither sees a part of the other when it begins."""
+    """Both clusters make their first backup in the folder in the same second, so neither sees a part of the other."""
     node, other = Node(tmp_path, 1), Node(tmp_path, 2)
     other.cluster_id = "d" * 32
 
@@ -164,7 +164,7 @@ def test_old_backups_are_removed_with_the_parts_of_nodes_that_have_left(node: No
     assert len(keys_in(IDS[3], node)) == 0, "shared files stay"
 
 
-def test_a_backup_is_found_by_the_requested_name(node: Node) -> None:
+def test_a_backup_can_be_looked_up_by_name(node: Node) -> None:
     with pytest.raises(CallerError, match="no backup in"):
         chosen_backup(node.folder, None)
     node.back_up(IDS[0])

@@ -167,7 +167,7 @@ def test_a_restore_skips_a_damaged_copy_of_a_record(nodes: list[Node]) -> None:
 def test_records_from_level_2_are_treated_as_having_transaction_markers(
     nodes: list[Node], level: int, noted: Traces, expected: set[bytes]
 ) -> None:
-    """A raise of the level leaves its notes on the nodes, and nothing in the records."""
+    """Raising the feature level is recorded on the nodes, and leaves no trace in the records."""
     for node in nodes:
         node.metadata = metadata(3, BucketTable(3).changed(b"b", {"conflicts": "none"})).at_level(level)
         store(node, A, body(1))

@@ -1,4 +1,4 @@
-"""Which environments may make an S3 client. These tests make none."""
+"""Which environment variables allow an S3 client to be created. These tests create no client."""
 
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ class Host:
 
     number: int
     life: int = 0
-    """Counts lost disks: a new one brings a new id."""
+    """The number of disks that the host has lost. Each new disk gives the host a new id."""
     cluster: int = 0
     """The cluster that the disk holds, or 0 for none."""
     founders: Founders | None = None
@@ -156,13 +156,13 @@ class Machines:
             return
         founders.on_silence(f"h{to}:7601")
         if said is not None and founders.accepts_reply(asked_s):
-            host.belong(said)  # The ring has its id; or its name, and then its disk was lost.
+            host.belong(said)  # The ring lists the host by its id, or by its name if its disk was lost.
 
     def on_disks(self) -> set[int]:
         return {host.cluster for host in self.hosts.values() if host.cluster}
 
     def run(self, history: str) -> None:
-        """`history` has steps as "ask 1 2", with commas between them."""
+        """Run the comma-separated steps in `history`, such as "ask 1 2"."""
         for step in history.split(","):
             *words, number, to = step.split()
             self.step(" ".join(words), int(number), int(to))

@@ -81,7 +81,7 @@ CONTENT = [
 
 
 def upgrade(path, **settings):
-    """All steps of a start that change the directory's files."""
+    """Run all steps of a node's start that change the directory's files."""
     configuration = NodeConfiguration(data=str(path), **settings)
     directory = DataDirectory.open(path, prepare=lambda locked: upgrading.upgrade_directory(configuration, locked))
     if directory.identity() is not None:
@@ -91,7 +91,7 @@ def upgrade(path, **settings):
 
 @pytest.fixture(autouse=True)
 def running(monkeypatch):
-    """The levels of the peers that run, by address."""
+    """The feature levels of the running peers, by address."""
     levels = {}
     monkeypatch.setattr(upgrading, "levels_at", lambda addresses, cluster_id, tls: levels)
     return levels
@@ -340,7 +340,7 @@ def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, 
     assert DataDirectory.open_read_only(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
 
 
-def test_a_plan_that_the_new_version_would_misread_is_refused_unless_a_member_has_migrated(tmp_path, running):
+def test_an_upgrade_is_refused_during_a_plan_that_it_would_misread_unless_a_peer_has_migrated(tmp_path, running):
     members = [replace(MEMBERS[0], number=n, region=region) for n, region in enumerate("aaabccc", 1)]
     members[1:] = [replace(one, id=f"{one.number:032x}", name=f"n{one.number}") for one in members[1:]]
     before, after = (create_ring(format_1.CLUSTER_ID, found, 16) for found in (members, members[3:]))

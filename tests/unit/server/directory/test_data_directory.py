@@ -64,7 +64,7 @@ def test_an_empty_directory_becomes_a_one_node_cluster_and_stays_one(tmp_path: P
 
 
 def test_a_changed_password_persists_without_being_in_the_configuration(tmp_path: Path) -> None:
-    """Nodes that joined by the cluster file of this one would accept the old one as well."""
+    """Otherwise nodes that join with this node's cluster file would also accept the old password."""
     born(tmp_path, new_cluster=True, password="first")
     born(tmp_path, password="second")
     directory = DataDirectory.open(tmp_path)
@@ -85,7 +85,7 @@ def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) ->
     born(data)
 
 
-def test_a_directory_that_a_start_has_created_is_not_treated_as_a_mounted_volume(tmp_path: Path) -> None:
+def test_a_directory_left_by_a_failed_first_start_can_still_become_a_new_cluster(tmp_path: Path) -> None:
     data = tmp_path / "n1"
     DataDirectory.open(data).close()  # This start failed, perhaps because its port was in use.
     born(data)
@@ -124,7 +124,7 @@ def test_a_copied_cluster_file_does_not_give_a_node_the_addresses_of_another(
     tmp_path: Path, in_directory: bool
 ) -> None:
     first, data = member(1), tmp_path / "n2"
-    peer = first.peer_address if in_directory else "127.0.0.1:7699"  # The ring may not have the move yet.
+    peer = first.peer_address if in_directory else "127.0.0.1:7699"  # The ring may not have the new address yet.
     moved = OwnAddresses(first.client_address, first.http_address, peer)
     copy = (data if in_directory else tmp_path) / "cluster.json"
     write_cluster_file(copy, msgspec.structs.replace(cluster_of(2), addresses=moved))
@@ -188,7 +188,7 @@ def test_every_flipped_byte_or_truncation_of_an_identity_file_is_refused_and_nam
 
 
 def test_determining_a_nodes_identity_writes_nothing(tmp_path: Path) -> None:
-    """A start that something else refuses, such as a port in use, must not have named the node already."""
+    """A start that fails for another reason, such as a port in use, must not leave an identity in the directory."""
     directory = DataDirectory.open(tmp_path)
     identify(NodeConfiguration(name="one", client_listen="127.0.0.1:1001", new_cluster=True), directory)
     again = begin(NodeConfiguration(name="two", client_listen="127.0.0.1:1002", new_cluster=True), directory)
@@ -196,7 +196,7 @@ def test_determining_a_nodes_identity_writes_nothing(tmp_path: Path) -> None:
     assert (again.identity.name, again.cluster.ring.members[0].client_address) == ("two", "127.0.0.1:1002")
 
 
-# Candidates, newborns, moved and retired nodes.
+# Joining nodes, nodes that create a cluster, and nodes that have moved or left.
 
 
 def prepare_error(path: Path, **settings: object) -> str:
@@ -225,7 +225,8 @@ def test_the_missing_settings_of_a_joining_node_are_named(tmp_path: Path) -> Non
 def test_a_member_starts_even_if_its_join_addresses_do_not_answer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, members: int
 ) -> None:
-    """The others may be down, and service files keep the flag. One that is alone may have been meant to join them."""
+    """The other members may be down, and service files keep the join flag. A lone member logs that it runs alone,
+    because it may have been meant to join them."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(members))
     directory = DataDirectory.open(tmp_path / "n1")
     standing = begin(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)

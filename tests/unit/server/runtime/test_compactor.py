@@ -47,7 +47,7 @@ def fill(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA)
 
 
 @pytest.mark.extended
-def test_removed_records_give_back_their_space(engine: RocksDbEngine, compactor: Compactor) -> None:
+def test_disk_space_is_reclaimed_after_records_are_removed(engine: RocksDbEngine, compactor: Compactor) -> None:
     fill(engine, compactor)
     engine.write([(Space.DATA, key, None) for key in KEYS[4:]])
     compactor.check()
@@ -56,7 +56,7 @@ def test_removed_records_give_back_their_space(engine: RocksDbEngine, compactor:
 
 
 @pytest.mark.extended
-def test_delivered_hints_give_back_their_space(engine: RocksDbEngine, compactor: Compactor) -> None:
+def test_disk_space_is_reclaimed_after_hints_are_delivered(engine: RocksDbEngine, compactor: Compactor) -> None:
     fill(engine, compactor, Space.HINTS)
     engine.write([(Space.HINTS, key, None) for key in KEYS])
     compactor.check()
@@ -78,9 +78,7 @@ def test_removing_internal_bookkeeping_does_not_trigger_a_rewrite_of_records(
 
 
 @pytest.mark.extended
-def test_values_under_tombstones_give_back_their_space_after_a_sweep(
-    engine: RocksDbEngine, compactor: Compactor
-) -> None:
+def test_disk_space_of_deleted_values_is_reclaimed_after_a_sweep(engine: RocksDbEngine, compactor: Compactor) -> None:
     fill(engine, compactor)
     compactor.on_sweep(len(KEYS) * len(VALUE))
     compactor.check()

@@ -1,4 +1,4 @@
-"""Injected faults: what a node passes on to its supervisor, and what the supervisor does."""
+"""Fault injection: the requests that a node forwards to its supervisor, and the supervisor's actions."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def test_writes_without_a_deadline_wait_for_the_disk_but_not_forever() -> None:
     assert (cluster.values(1, b"early"), cluster.values(1, b"late")) == ([], [b"v"])
 
 
-def test_writes_are_refused_while_the_disk_is_behind() -> None:
+def test_writes_are_refused_while_the_disk_has_a_write_backlog() -> None:
     cluster = SmallCluster()
     node = cluster.nodes[1]
     cluster.put(1, b"k", b"v")

@@ -92,7 +92,7 @@ def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error
 def test_a_nodes_addresses_are_derived_from_its_list_entry(
     entry: str, more: dict[str, Any], addresses: list[str]
 ) -> None:
-    """A name may lead to any address, here or for others: the node listens on all."""
+    """A host name may resolve to any address, locally or on other machines, so the node listens on all addresses."""
     settled = settle_addresses(configuration(entry, "db2:7601", **more), is_new=True)
     names = [f"{what}_{kind}" for what in ("peer", "client", "http") for kind in ("listen", "advertise")]
     found = [getattr(settled, name) for name in names]

@@ -1,4 +1,4 @@
-"""A reset whose marks would not fit into the record keeps them in a tree."""
+"""A counter reset stores its markers in a tree if they would not fit into the record."""
 
 from __future__ import annotations
 

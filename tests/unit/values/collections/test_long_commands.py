@@ -192,7 +192,9 @@ def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_
 
 
 @pytest.mark.sources
-def test_a_script_restarts_a_long_read_in_steps(pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch):
+def test_a_script_that_runs_out_of_time_repeats_its_long_read_in_short_steps(
+    pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch
+):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SADD", "b:s", *range(600))
@@ -223,7 +225,7 @@ def test_a_delete_with_an_old_context_and_its_retry_work_in_steps(conflicts: Con
     assert redis.call("HKEYS", "b:k") == [name.encode() for name in fields(range(1, 2_400, 2))[::2]]
 
 
-def test_the_context_of_a_replaced_retry_removes_no_member_of_any_writer():
+def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_since():
     cluster = cluster_of("siblings")
     put = coordinated(cluster, 1, PutRequest(b"b", b"k", b"value"))
     assert isinstance(put, PutResult)
@@ -240,7 +242,7 @@ def test_the_context_of_a_replaced_retry_removes_no_member_of_any_writer():
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_contested_put_finds_the_counters_of_a_collection_in_steps(pages_per_turn: Longest):
+def test_a_put_whose_coordinator_missed_a_collection_finds_its_counters_in_steps(pages_per_turn: Longest):
     cluster = cluster_of("siblings", fanout=4)
     cluster.kill(3)
     redis = client(cluster, 1)

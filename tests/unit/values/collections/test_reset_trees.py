@@ -22,12 +22,12 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client, cluster_of, pages_of
 
 SHORT = 130
-"""A limit in pages. The two trees of `SIZE` members have about 400."""
+"""The most pages that one step may touch. The two trees of `SIZE` members have about 400."""
 RESETS = ["DEL", "SET text", "KV.DEL OP one", "KV.DEL CTX", "RENAME b:new", "ZREMRANGEBYRANK 0 -1", "PEXPIRE 500"]
 
 
 def leaderboard(size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int]:
-    """The cluster, the first replica, and the second, which has given each member 50 points."""
+    """Return the cluster and two replicas of a sorted set. The second replica has given each member 50 points."""
     cluster = cluster_of("siblings", size, fanout=4, anti_entropy=True, **more)
     first, second, *_ = cluster.preference_list(b"k")[0]
     count(cluster, second, range(SIZE), 50)
@@ -83,7 +83,7 @@ def test_merging_a_reset_reads_only_the_pages_that_have_changed_since(pages_per_
 
 
 @pytest.mark.extended
-def test_a_concurrent_persist_keeps_the_full_scores():
+def test_a_concurrent_ttl_extension_keeps_the_full_scores_of_a_sorted_set():
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, "PEXPIRE 500")
@@ -196,7 +196,7 @@ def test_reset_markers_that_return_from_one_replica_do_not_affect_new_counters()
 
 
 @pytest.mark.extended
-def test_ttl_checkpoints_stay_with_their_collection():
+def test_tombstone_collection_keeps_the_ttl_checkpoints_of_a_live_collection():
     cluster, first, _ = collecting_leaderboard()
     do(cluster, first, "EXPIRE 9999999")
     cluster.wait(GRACE_HOURS + 1)

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.sources
 
 SIZE = 800
 SHORT = 130
-"""A limit in pages. A tree of `SIZE` members has about 270."""
+"""The most pages that one step may touch. A tree of `SIZE` members has about 270."""
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, module: str, step_ms: int) -> Non
 
 
 def transaction(cluster: SmallCluster, redis: ClusterClient, commands: list[list[Any]]) -> list[Any]:
-    """The replies in EXEC. A command that is pipelined behind it must not overtake it."""
+    """Run the commands in MULTI, and return EXEC's replies. A command pipelined after EXEC must not overtake it."""
     words = [["MULTI"], *commands, ["EXEC"], ["EXISTS", commands[-1][1]]]
     redis._connection.data_received(b"".join([command(*map(str, one)) for one in words]))
     written = redis._transport.written
@@ -66,7 +66,7 @@ def test_rewriting_an_expired_collection_takes_short_steps(at_replica: bool, wat
     assert redis.call("ZREM", "b:k", "0000new") == 1
     before = len(counts)
     assert redis.call("ZRANK", "b:k", "0001new") == 6
-    assert sum(counts[before:]) < SHORT  # Only the change is looked at.
+    assert sum(counts[before:]) < SHORT  # Only the changed pages are read.
     cluster.wait(0.2)
     assert redis.call("ZADD", "b:k", -1, "last") == 1
     assert decode_record(cluster.bodies(b"k")[0]).elements[-1].value.count == redis.call("ZCARD", "b:k") == 400

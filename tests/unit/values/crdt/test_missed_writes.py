@@ -38,11 +38,11 @@ def test_only_the_earlier_of_two_regions_reports_an_added_element_as_new(change:
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_missed_write_from_the_same_region_counts_as_earlier(change: Change) -> None:
+def test_a_missed_write_from_the_same_region_is_ordered_before_the_current_write(change: Change) -> None:
     assert not keeps_its_reply(event(1, 1_000, change), event(2, 1_001, change), change)
 
 
 @pytest.mark.parametrize("later_ms", [1_001, 9_000])
-def test_a_missed_write_that_has_seen_the_current_one_counts_as_later(later_ms: int) -> None:
+def test_a_missed_write_that_has_seen_the_current_write_is_ordered_after_it(later_ms: int) -> None:
     own = event(1, 1_000, CHANGES[0])
     assert keeps_its_reply(own, event(2, later_ms, CHANGES[0], own.sent), CHANGES[0])

@@ -1,4 +1,5 @@
-"""Collection follows what readers see: a hidden sibling goes with the value that hides it, and never too early."""
+"""Garbage collection matches what readers see: a hidden sibling is removed with the value that hides it, never
+earlier."""
 
 from __future__ import annotations
 

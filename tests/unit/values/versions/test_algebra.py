@@ -82,7 +82,7 @@ def test_a_context_with_a_false_timestamp_does_not_order_an_effect_before_its_ca
     assert [sibling.time for sibling in second.siblings] == [101]
 
 
-def test_sync_returns_the_input_that_already_contains_the_other() -> None:
+def test_merging_two_records_returns_the_one_that_already_contains_the_other() -> None:
     first = put(None, EMPTY_CONTEXT, A, 10)
     second = put(first, context_of(first), B, 11)
     blind = put(first, EMPTY_CONTEXT, B, 11)

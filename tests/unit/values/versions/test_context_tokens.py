@@ -80,7 +80,8 @@ def test_the_largest_context_fits_in_a_token() -> None:
 
 
 def test_a_token_of_the_first_version_stays_readable() -> None:
-    """Clients keep tokens: these must decode for as long as version 1 is known. One names no operations, one no key."""
+    """Clients keep tokens, so all forms of version 1 must still decode: also one without operation ids, and one without
+    a key hash."""
     context = Context({make_actor(1, 5): 2, make_actor(2, 70_000): 300}, 114_688_000_000_000_007, 0x1234_5678)
     assert encode_context(context) == "AZSCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB84SNFZ4kLFC6Pg"
     assert decode_context("AZOCzwABAAAAAAAFAs8AAgAAAAERcM0BLM8Bl3Qg3AAAB84SNFZ4KZ0fnA") == context
@@ -129,7 +130,7 @@ def test_a_garbage_token_is_refused_and_never_crashes(token: str | bytes) -> Non
 
 @examples(40)
 @given(st.binary(max_size=60))
-def test_a_garbage_token_with_a_correct_checksum_is_refused_or_valid(packed: bytes) -> None:
+def test_a_random_token_with_a_correct_checksum_is_either_refused_or_decodes_to_a_valid_context(packed: bytes) -> None:
     try:
         context = decode_context(forged(b"\x01" + packed))
     except CallerError:

@@ -25,7 +25,7 @@ def version(elements: list[Element], random: Random, changes: int) -> Record:
 
 
 def merged_one_by_one(left: Record, right: Record) -> Elements:
-    """An element stays if the other side has it too, or has not seen its event."""
+    """The reference merge: an element stays if the other side has it too, or has not seen the write that added it."""
     found = set(left.elements) & set(right.elements)
     for record, other in ((left, right), (right, left)):
         found |= {element for element in record.elements if element.counter > other.clock[element.actor]}

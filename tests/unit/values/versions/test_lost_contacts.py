@@ -3,7 +3,7 @@
 from quorate.values.versions.lost_contacts import LOSSES_MAX, LostContacts
 
 
-def test_a_lost_contact_is_forgotten_only_after_enough_time_connected():
+def test_a_loss_of_contact_with_a_member_is_forgotten_only_after_enough_time_connected():
     losses = LostContacts(100)
     losses.on_lost(1, (7_000, 7_000), (), 0)
     assert losses.losses_affecting([1], 5_000) == [(7_000, 7_000, True)]
@@ -27,7 +27,7 @@ def test_hints_are_awaited_for_as_long_as_the_member_was_away():
     assert [losses.losses_affecting([1], now_ms)[0].awaits_hints for now_ms in (119_000, 121_000)] == [True, False]
 
 
-def test_many_lost_contacts_take_little_space_and_none_is_forgotten():
+def test_many_losses_of_contact_take_little_space_and_none_is_forgotten():
     losses, times = LostContacts(100), [number * number for number in range(500)]
     for time in times:
         losses.on_lost(1, (time, time), (), time)

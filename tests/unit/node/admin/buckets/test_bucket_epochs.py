@@ -1,4 +1,5 @@
-"""Deleting and replacing buckets on a small cluster: nothing returns, and the other features keep working."""
+"""Deleting and replacing buckets on a small cluster: deleted data never reappears, and the other features keep
+working."""
 
 from __future__ import annotations
 
@@ -132,14 +133,14 @@ def test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old
 
 
 @pytest.mark.sources
-def test_requests_that_stay_in_a_retired_epoch_are_caught() -> None:
+def test_the_tests_catch_requests_that_keep_using_a_retired_bucket_epoch() -> None:
     with caught("reads-stay-in-a-retired-bucket-generation"):
         test_a_read_at_a_node_that_has_missed_a_swap_sees_the_new_epoch()
     with caught("writes-end-in-a-retired-bucket-generation"):
         test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old_epoch()
 
 
-def test_a_load_is_invisible_until_its_swap_and_a_rollback_can_be_undone() -> None:
+def test_a_bulk_load_is_invisible_until_it_is_swapped_in_and_a_rollback_can_be_undone() -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     assert step(cluster, "rollback").kind == "caller"
@@ -226,7 +227,7 @@ def test_the_bucket_epoch_kept_for_rollback_follows_new_members_and_properties()
 
 
 @pytest.mark.parametrize(("action", "expected"), [(APPLY, b"1"), (COMMIT, None)])
-def test_a_transaction_stays_whole_when_the_bucket_of_its_primary_is_deleted(action: int, expected: bytes) -> None:
+def test_a_transaction_stays_atomic_when_the_bucket_of_its_primary_key_is_deleted(action: int, expected: bytes) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(3, action, [("INCR", "a:k"), ("INCR", "y:k"), ("INCR", "z:k")])
     delete(cluster, b"a")
@@ -357,7 +358,7 @@ def test_a_flush_empties_exactly_the_buckets_that_it_names_or_matches(flushes) -
         assert {name: one.entry(name).live for name in NAMES} == live
 
 
-def test_forked_rings_keep_the_deletes_of_both() -> None:
+def test_merging_forked_rings_keeps_the_bucket_deletes_of_both_sides() -> None:
     ours, theirs = UNUSED.deleted([b"a"], 5), UNUSED.deleted([b"b"], 5).deleted([b"a"], 6)
     assert not ours.is_dropped(stored_bucket(b"a", 6))
     for merged in (ours.merged(theirs, 7), theirs.merged(ours, 7)):
@@ -387,7 +388,7 @@ def test_every_region_counts_each_key_once(conflicts: str) -> None:
     assert [cluster.call(partial(cluster.nodes[node].count_keys, request)) for node in (1, 2)] == [len(KEYS)] * 2
 
 
-def test_a_swap_waits_until_every_region_has_the_load() -> None:
+def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:
     cluster = MembershipCluster(7, regions=("eu", "us"))
     staged = done(step(cluster, "stage"))["staged"]
     for near, far in product((1, 3, 5, 7), (2, 4, 6)):

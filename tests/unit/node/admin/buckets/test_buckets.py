@@ -23,7 +23,7 @@ def test_properties_that_a_plan_depends_on_stay_fixed_during_it(changes: dict[st
     cluster.wait_to_join(5)
     cluster.begin(1, MembershipChange("replace", "n4", by="n5"))
     cluster.run_until(lambda: 5 in cluster.nodes, "it joins")
-    cluster.kill(5)  # The plan waits for it.
+    cluster.kill(5)  # The plan waits for this node.
     before = cluster.nodes[2].bucket_properties(b"b")
     refused = set_bucket(cluster, 2, b"b", **changes)
     assert isinstance(refused, Failure) and refused.kind == "caller"

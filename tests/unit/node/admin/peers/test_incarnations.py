@@ -36,7 +36,7 @@ def knows(**changes: object) -> OwnHistory:
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
-def test_a_store_is_current_if_its_peer_knows_no_later_incarnation_of_it(met: list[int]) -> None:
+def test_a_store_counts_as_up_to_date_if_its_peer_knows_no_later_incarnation_of_it(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
     assert verdict(Greeting(0, {}, met)) is Verdict.CONSISTENT
 

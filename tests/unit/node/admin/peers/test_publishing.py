@@ -11,7 +11,7 @@ Received = dict[int, list[tuple[bytes, bytes, bool]]]
 
 
 def listening(cluster: SmallCluster) -> Received:
-    """What each node hands to its subscribers."""
+    """Record the messages that each node delivers to its subscribers."""
     received: Received = {number: [] for number in cluster.nodes}
     for number, node in cluster.nodes.items():
         node.on_published(partial(_receive, received[number]))

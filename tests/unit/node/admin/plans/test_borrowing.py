@@ -1,6 +1,5 @@
-"""A newcomer and one member are down: where no fallback is left, one side of a plan borrows from the other
-(`dynamo.quorum.put_tally`).
-"""
+"""A newcomer and one member are down. Without a fallback, a plan's old and new replica sets stand in for each other
+(`dynamo.quorum.put_tally`)."""
 
 from __future__ import annotations
 

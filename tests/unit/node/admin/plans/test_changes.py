@@ -51,7 +51,7 @@ def test_a_removed_node_that_returns_is_not_a_member_and_exits() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stopped", [False, True])
-def test_a_member_is_replaced(stopped: bool) -> None:
+def test_a_new_node_can_replace_a_member(stopped: bool) -> None:
     cluster = cluster_with_data(3)
     cluster.wait_to_join(4)
     if stopped:

@@ -77,7 +77,7 @@ def test_new_members_can_join_the_survivor_of_a_force() -> None:
     assert [member.number for member in cluster.ring_now().members] == [1, 4, 5]
 
 
-def test_one_of_the_survivors_forces_and_the_others_follow() -> None:
+def test_if_one_survivor_forces_a_ring_the_other_survivors_adopt_it() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     for number in (3, 4, 5):
@@ -87,7 +87,7 @@ def test_one_of_the_survivors_forces_and_the_others_follow() -> None:
     cluster.check_agreement()
     assert [member.number for member in cluster.ring_now().members] == [1, 2]
     for key in KEYS:
-        # Every key was on three of the five, and so on one of these two, or on none.
+        # Each key had three replicas among five nodes, so it may have survived on these two, or been lost.
         values = cluster.read(1, key, 2)
         assert values in ([b"v-" + key], [])
 
@@ -104,7 +104,7 @@ def test_an_invalid_force_is_refused() -> None:
     assert cluster.nodes[1].ring() == cluster.ring
 
 
-def test_force_settles_a_plan_that_has_lost_its_majority() -> None:
+def test_forcing_a_ring_ends_a_plan_that_has_lost_its_majority() -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     cluster.begin(1, MembershipChange("leave", "n4"))

@@ -108,7 +108,7 @@ def test_members_can_learn_of_two_forced_rings_at_once() -> None:
 
 
 def written_by_an_earlier_release(cluster: MembershipCluster, number: int) -> None:
-    """Restart the node with a ledger that lacks the fields on when it recovered its votes."""
+    """Restart the node with a ledger in the older format, which does not record when it recovered its votes."""
     cluster.kill(number)
     state = LedgerState(chain_of(cluster, number).ring, Memory.RECOVERED)
     fields = msgspec.msgpack.decode(msgspec.msgpack.encode(state))[:4]
@@ -117,7 +117,7 @@ def written_by_an_earlier_release(cluster: MembershipCluster, number: int) -> No
 
 
 @pytest.mark.slow
-def test_a_stuck_force_is_fixed_by_another_one() -> None:
+def test_a_forced_plan_that_is_stuck_finishes_after_a_second_force() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (2, 3):

@@ -14,7 +14,7 @@ AWAY = 2
 """A replica that is down."""
 LEAVER = 5
 REPLACE = MembershipChange("replace", "n5", by="n6")
-"""Only n6 is new anywhere, so nothing waits for `AWAY`."""
+"""Only n6 gains partitions, so the plan does not wait for `AWAY`."""
 
 
 def with_hints() -> MembershipCluster:

@@ -93,8 +93,8 @@ def test_a_removed_region_hands_over_its_data(region: list[int]) -> None:
 @pytest.mark.parametrize("staged", [False, True])
 @pytest.mark.slow
 def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reached_again(staged: bool) -> None:
-    """`staged`: it served the clients of a third region, which takes a plan of several stages. It is also the first
-    region, so that plan copies its writes."""
+    """With `staged`, the leaving region served the clients of a third region, so its plan has several stages. It is
+    also the first region, so that plan copies its writes."""
     lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
 
     def is_lost(sender: int, target: int, message: PeerMessage) -> bool:
@@ -208,10 +208,10 @@ def test_a_region_can_leave_before_other_regions_that_buckets_name(regions: str,
 
 
 @pytest.mark.slow
-def test_a_quorum_of_two_regions_reads_what_a_quorum_of_three_regions_decided() -> None:
+def test_writes_decided_by_three_regions_stay_readable_after_one_region_leaves() -> None:
     together = BucketProperties(conflicts="none", strict=True, regions="eu,us,ap")
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], defaults=together)
-    for value in (b"old", b"new"):  # The new ones are with us, and one node of each other region.
+    for value in (b"old", b"new"):  # The new values reach the region `us`, and one node of each other region.
         for key in KEYS:
             assert isinstance(cluster.put(US[0], key, value), PutResult)
         cluster.world.run(100)
@@ -237,7 +237,7 @@ def test_a_region_that_stops_storing_a_bucket_still_reads_the_writes_it_acknowle
     for key in KEYS:
         assert isinstance(cluster.put(US[0], key, b"value"), PutResult)
     cluster.kill(US[0])  # Its hints for eu are lost too.
-    cluster.kill(EU[2])  # This keeps us from handing over the partitions that it gave up.
+    cluster.kill(EU[2])  # This keeps the region `us` from handing over the partitions that it gave up.
     cluster.heal(introduced=True)
     set_bucket(cluster, b"b", regions="eu")
     while not cluster.steady():

@@ -51,7 +51,7 @@ def test_a_connecting_member_gets_the_new_ring_immediately() -> None:
     assert cluster.nodes[3].ring().version == 2
 
 
-def test_the_leaving_member_is_informed_by_the_node_that_decided_it() -> None:
+def test_a_leaving_member_promptly_receives_the_ring_that_removes_it() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.until_stage(None)
@@ -132,7 +132,7 @@ def test_a_node_answers_peers_only_from_complete_copies() -> None:
     node.storage.cache.clear()
     cluster.sent.clear()
     node.on_message(1, HoldsAsk(5, 1_000, 1, entries), 0.0)
-    cluster.world.run(1)  # Until it is synced.
+    cluster.world.run(1)  # The reply waits for a disk sync.
     assert [message for _, _, message in cluster.sent] == [HoldsReply(5, Status.OK, [0])]
     with pytest.raises(PeerError):
         node.on_message(1, HoldsAsk(6, 1_000, 1, [(b"", 1)]), 0.0)

@@ -1,4 +1,4 @@
-"""What a listing of many buckets costs: scans in all, and records in each turn of the event loop."""
+"""The cost of listing many buckets: the total number of scans, and the records read in each turn of the event loop."""
 
 from __future__ import annotations
 

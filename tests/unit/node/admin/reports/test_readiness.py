@@ -198,14 +198,14 @@ def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monke
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_node_that_is_ready_before_it_can_vote_is_caught():
+def test_the_tests_catch_a_node_that_reports_ready_before_it_can_vote():
     with caught("a-node-is-ready-without-its-votes"):
         test_after_a_power_failure_a_node_is_ready_when_it_serves((2, 3))
 
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_node_that_is_ready_before_it_catches_up_is_caught():
+def test_the_tests_catch_a_node_that_reports_ready_before_it_catches_up():
     with caught("a-node-is-ready-before-it-catches-up"):
         test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready()
 

@@ -25,11 +25,11 @@ from quorate.node.admin.reports.staleness.trials import Trials
 from tests.unit.small_cluster import SmallCluster
 
 PUTS = STALENESS_SAMPLES_MIN // 2
-"""Each is acknowledged by two others."""
+"""Enough puts for an estimate: each is acknowledged by two peers, and so gives two samples."""
 
 
 def measured_cluster(**options: Any) -> SmallCluster:
-    """A cluster whose node 1 has written and read enough."""
+    """Return a cluster whose node 1 has measured enough puts and gets for an estimate."""
     cluster = SmallCluster(3, **options)
     for number in range(PUTS):
         assert isinstance(cluster.put(1, b"key%d" % number), PutResult)
@@ -83,7 +83,7 @@ def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() 
         (3, 2),
         (3, 3),
     }
-    # Each way takes 1 ms here: a write is answered at once for w = 1, and is elsewhere 1 ms later.
+    # Messages take 1 ms here: with w=1, a write is answered immediately, and reaches the other replicas 1 ms later.
     at = {after: place for place, after in enumerate(found["times_ms"])}
     assert elements[1, 1]["fresh_elsewhere"][at[0.5]] == 0.0
     assert elements[1, 1]["fresh_elsewhere"][at[2.0]] == 1.0

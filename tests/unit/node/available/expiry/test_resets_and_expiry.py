@@ -169,7 +169,7 @@ def test_an_increment_does_not_hide_other_siblings(other: str, shown: list[bytes
     ],
 )
 @pytest.mark.parametrize("stale_is_first", [True, False])
-def test_a_missed_write_is_ordered_earlier_whatever_its_timestamp(
+def test_a_write_that_the_coordinator_missed_is_ordered_before_its_command_whatever_the_timestamps(
     before: str, missed: str, line: str, stale_is_first: bool
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -253,7 +253,7 @@ def test_a_delete_that_replies_0_has_not_removed_a_concurrent_put(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
 @pytest.mark.parametrize("ttl", [0, 100])
-def test_a_bucket_ttl_does_not_turn_into_a_key_ttl_by_being_longer(own: str, ttl: int) -> None:
+def test_a_bucket_ttl_that_outlasts_a_concurrent_key_ttl_still_follows_later_bucket_changes(own: str, ttl: int) -> None:
     cluster = RedisCluster(f"ttl={ttl}")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides(own, "SET b:k 7; INCR b:k")
@@ -314,7 +314,7 @@ def test_a_longer_ttl_wins_over_many_shorter_concurrent_ones(once: str, often: s
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("line", "reply"), [("PEXPIRE b:k 100", 0), ("PERSIST b:k", 0), ("GETEX b:k PX 100", None)])
-def test_a_non_replica_does_not_find_an_absent_key_while_a_replica_is_down(line: str, reply: object) -> None:
+def test_a_non_replica_reports_a_key_as_absent_with_one_replica_down_but_not_with_two(line: str, reply: object) -> None:
     cluster = RedisCluster()
     cluster.kill(cluster.second)
     assert cluster.call(cluster.fallback, line) == reply

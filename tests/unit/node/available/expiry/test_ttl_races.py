@@ -50,7 +50,7 @@ def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition
         ("INCR @", "EXPIRE @ 100", "SET @ 10 KEEPTTL; EXPIRE @ 200"): (b"10", 200),
         ("SET @ a", "EXPIRE @ 100", "SET @ b; APPEND @ c"): (b"bc", -1),
         ("SET @ a", "EXPIRE @ 100", "DEL @; APPEND @ c"): (b"c", -1),
-        # The edits come after the end of a lifetime.
+        # In these cases, the edit comes after the key has expired.
         ("SET @ a", "EXPIRE @ 1", "APPEND @ b"): (b"ab", -1),
         ("SET @ a EX 2", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),
         ("INCR @; EXPIRE @ 2", "EXPIRE @ 100", "SET @ b KEEPTTL"): (b"b", 100),

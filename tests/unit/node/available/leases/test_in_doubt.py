@@ -51,7 +51,9 @@ from tests.unit.redis_cluster import (
 @pytest.mark.slow
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
 @pytest.mark.parametrize("origin", ["first", "fallback"])
-def test_a_pops_outcome_is_known_whenever_a_fault_begins(creation: str, take: str, wanted: list[bytes], origin: str):
+def test_a_pop_learns_its_outcome_regardless_of_when_a_fault_begins(
+    creation: str, take: str, wanted: list[bytes], origin: str
+):
     cluster = tagged_cluster()
     node = getattr(cluster, origin)
     for name, (begin, end) in faults_of(cluster, node).items():
@@ -166,12 +168,12 @@ def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | Non
 
 
 @pytest.mark.sources
-def test_a_pop_that_ignores_completion_records_is_caught() -> None:
+def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
     with caught("a-take-in-doubt-ignores-receipts"):
         test_completion_records_survive_restarts("SPOP @", None)
 
 
-def test_replicas_that_restart_before_another_pop_still_request_its_completion_record() -> None:
+def test_a_pop_in_doubt_learns_that_another_pop_took_its_element_although_replicas_restarted() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
@@ -189,7 +191,7 @@ def test_replicas_that_restart_before_another_pop_still_request_its_completion_r
     ("creation", "take", "state"), [("SADD @ a", "SPOP @", "SCARD @"), ("ZADD @ 1 a", "ZPOPMIN @", "ZCARD @")]
 )
 @pytest.mark.parametrize("is_taken", [False, True])
-def test_the_element_of_a_client_that_has_left_goes_back_with_its_ttl(creation, take, state, is_taken) -> None:
+def test_the_element_of_a_disconnected_client_is_put_back_with_its_ttl(creation, take, state, is_taken) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
     client = left_in_doubt(cluster, take)
@@ -267,7 +269,8 @@ def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(c
     def is_dropped(sender: int, target: int, message: Any) -> bool:
         if isinstance(message, TakePrepareReply):
             cluster.world.at(0, lambda: (end(), cluster.kill(cluster.first), cluster.heal()))
-        return isinstance(message, TakePrepareReply) or (isinstance(message, Write) and not message.id)  # A repair.
+        # A write without an id is a repair.
+        return isinstance(message, TakePrepareReply) or (isinstance(message, Write) and not message.id)
 
     end = drop(cluster, is_dropped)
     assert flatten(reply_of(cluster, send(cluster, cluster.fallback, on_key(take)))) == wanted
@@ -302,9 +305,7 @@ def busy(cluster: RedisCluster) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
-def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_records(
-    rival: str, wanted: object
-) -> None:
+def test_a_pop_whose_node_falls_silent_learns_that_a_rival_write_took_its_element(rival: str, wanted: object) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     let_go, clients = busy(cluster), []
@@ -324,7 +325,7 @@ def test_a_write_that_proceeds_without_a_silent_origin_node_leaves_completion_re
 
 @pytest.mark.parametrize(("edit", "wanted"), [("INCRBY @ 100", b"105"), ("APPEND @ 0", b"50")])
 def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) -> None:
-    """Its prepare would not name the edit, so the edit was lost or the value was handed out twice."""
+    """The GETDEL's prepare would not include the edit, so the edit could be lost or the value returned twice."""
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     cut_between_coordinators(cluster)

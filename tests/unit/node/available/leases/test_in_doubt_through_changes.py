@@ -33,7 +33,7 @@ def cut_off_with_prepare(cluster: RedisCluster) -> Session:
 
 
 def isolate(cluster: RedisCluster, node: int) -> None:
-    """Also from nodes that join later."""
+    """Cut `node` off from all other nodes, including those that join later."""
     for other in set(cluster.nodes) - {node}:
         cluster.cut(node, other)
     cluster.cut_links |= {pair for other in range(5, 13) for pair in ((node, other), (other, node))}
@@ -45,7 +45,7 @@ def replicas(cluster: RedisCluster) -> tuple[int, ...]:
 
 
 def change(cluster: RedisCluster, wanted: MembershipChange) -> None:
-    """Carry out a plan without `fallback`."""
+    """Carry out a plan while the node `fallback` is cut off."""
     node = cluster.nodes[cluster.first]
     plan = cluster._call(partial(node.plan, wanted)).document
     result = cluster._call(partial(node.commit, wanted, plan["id"]))
@@ -129,7 +129,8 @@ def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_client_
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_told", [True, False])
 def test_a_restored_replica_does_not_deny_that_a_completion_record_exists(is_told: bool) -> None:
-    """Its machine cannot show that the copy is old. Either no peer can, or one does so before another restart."""
+    """The replica cannot detect by itself that it was restored. With `is_told`, a peer reveals that before the replica
+    restarts again. Otherwise no peer can."""
     cluster = tagged_cluster()
     client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)
     cluster.nodes[restored].stop()

@@ -138,7 +138,7 @@ def test_a_write_whose_lease_was_taken_over_has_an_unknown_outcome_and_replaces_
     assert cluster.call(cluster.first, "wait 5000; GET b:{k}") == b"ac"
 
 
-def test_a_slow_write_is_acknowledged_if_no_other_takes_over_its_lease(cluster: RedisCluster) -> None:
+def test_a_slow_write_is_acknowledged_if_no_other_write_takes_over_its_lease(cluster: RedisCluster) -> None:
     let_go = hold_back(cluster, cluster.first, Write)
     slow = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(2 * HOLD_MS)
@@ -147,7 +147,7 @@ def test_a_slow_write_is_acknowledged_if_no_other_takes_over_its_lease(cluster: 
     assert slow.replies() == [1]
 
 
-def test_a_writes_timestamp_is_never_later_than_its_lease_announced(cluster: RedisCluster) -> None:
+def test_a_write_never_gets_a_timestamp_beyond_the_limit_in_its_lease_request(cluster: RedisCluster) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS

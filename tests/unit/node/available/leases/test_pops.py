@@ -36,7 +36,7 @@ TAKES = [
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
-def test_only_the_side_with_a_majority_can_pop(properties: str) -> None:
+def test_only_the_majority_side_of_a_partition_can_pop(properties: str) -> None:
     cluster = tagged_cluster(properties)
     for creation, take, value in TAKES:
         cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
@@ -186,7 +186,7 @@ def test_a_region_learns_of_all_pops_before_it_takes_over_their_ordering(
     cluster.call(1, on_key("SET @ a; wait 500; PING"))
     cluster.drops = writes_into_us
     assert cluster.call(origin_node, on_key("GETDEL @")) == b"a"
-    if origin_node in AP:  # One dead node of the next first region must not hold up the plan.
+    if origin_node in AP:  # One dead node in the region that takes over must not hold up the plan.
         cluster.kill(US[-1])
         cluster.world.run(1_000)
     if after == "leave eu":
@@ -225,7 +225,7 @@ def test_a_popped_value_does_not_reappear_beside_concurrent_increments(conflicts
         cluster.delay_ms[cluster.second], cluster.ports[cluster.second].skew_ms = 40, -200
         send(cluster, cluster.second, on_key("SET @ 100"))
         cluster.world.run(delay_ms)
-        cluster.nodes[cluster.first].storage.arrivals.raced.clear()  # Or the increments would wait for the put.
+        cluster.nodes[cluster.first].storage.arrivals.raced.clear()  # Otherwise the increments would wait for the put.
         send(cluster, cluster.first, on_key("INCRBY @ 0"))
         origin_node = send(cluster, cluster.first, on_key(take))
         cluster.world.run(later_ms)
@@ -262,7 +262,7 @@ def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts:
         was_taken = bool({taken, *[row[0] for row in moved]} & {b"100", b"105"})
         is_left = any(row[0].startswith(b"10") for row in left)
         assert not (was_taken and is_left), (delay_ms, taken, left)
-        may_be_replaced = "7" in take or (conflicts, missed) == ("lww", "SET @ old")  # Its clock is behind.
+        may_be_replaced = "7" in take or (conflicts, missed) == ("lww", "SET @ old")  # The put's clock is behind.
         assert put.replies() == [b"OK"] and (was_taken or is_left or may_be_replaced), delay_ms
         outcomes.add(was_taken)
     assert True in outcomes and cluster.counter("puts_in_two_rounds")
@@ -305,7 +305,9 @@ def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("size", [3, 600, 1_500])
-def test_a_collection_of_any_size_can_replace_a_key_that_records_a_popped_value(conflicts: str, size: int) -> None:
+def test_a_collection_of_any_size_can_be_stored_in_a_key_after_getdel_removed_its_value(
+    conflicts: str, size: int
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     members = " ".join(f"m{number}" for number in range(size))
     cluster.call(cluster.first, on_key(f"SADD @set {members}; SET @ v; GETDEL @"))

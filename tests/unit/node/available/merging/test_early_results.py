@@ -17,7 +17,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def cluster_with_hash(size: int = 3, **properties) -> tuple[SmallCluster, list[int]]:
-    """Also returns the replicas of b:k, the coordinator first."""
+    """Return a cluster with a hash, and the replicas of b:k with the coordinator first."""
     cluster = MembershipCluster(size, defaults=BucketProperties(**properties))
     replicas = cluster.preference_list(b"k")[0]
     for value in range(2):

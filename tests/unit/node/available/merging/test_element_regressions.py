@@ -26,7 +26,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change, ...]) -> list[Any]:
-    """Several requests at once: all but the first wait, and are done as one event."""
+    """Send several requests at once. All but the first wait, and are then applied as one write."""
     results: list[Any] = []
     for changes in requests:
         cluster.nodes[node].coordinator.put(PutRequest(b"b", b"k", changes=changes), results.append, TIMEOUT_MS)
@@ -36,7 +36,8 @@ def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change
 
 
 def test_a_second_round_keeps_the_increments_of_its_coordinator() -> None:
-    """The first round has replaced the coordinator's own sum, which all nodes then consider replaced."""
+    """The first round has already replaced the coordinator's partial sum on all nodes, so the second round must keep
+    it."""
     cluster = SmallCluster()
     for _ in range(5):
         change(cluster, 1, increment())
@@ -77,7 +78,7 @@ def test_a_refused_write_restores_the_elements_that_it_had_cleared() -> None:
 
 
 @pytest.mark.extended
-def test_a_busy_counter_stays_small() -> None:
+def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
     """Three coordinators learn of each other's increments all the time, each in a second round."""
     cluster = SmallCluster()
     results: list[Any] = []
@@ -106,7 +107,8 @@ def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
 
 @pytest.mark.parametrize("gap_ms", range(4))
 def test_an_increment_counts_if_it_arrives_before_the_value_that_it_was_added_to(gap_ms: int) -> None:
-    """As after a change of the ring, when writes are sent again. The second round of SET lost its value."""
+    """Writes can be reordered like this when they are resent after a ring change. The second round of SET must keep its
+    value."""
     cluster = SmallCluster()
     results: list[Any] = []
     cluster.delay_ms = {2: 6, 3: 6}
@@ -121,7 +123,7 @@ def test_an_increment_counts_if_it_arrives_before_the_value_that_it_was_added_to
 
 @pytest.mark.parametrize("gap_ms", range(4))
 def test_an_increment_counts_if_the_value_is_rewritten_at_the_same_time(gap_ms: int) -> None:
-    """Node 1 has missed a later value, by a clock that is ahead, so that SET goes on as a later event."""
+    """Node 1 has missed a value from a clock that is ahead, so its SET is rewritten with a later timestamp."""
     cluster = SmallCluster()
     cluster.ports[2].skew_ms = 1_000
     cluster.cut(1, 2)

@@ -1,4 +1,4 @@
-"""A put resets counters that its coordinator has missed, and a key has many trees of resets. Records stay small."""
+"""Records stay small when a put resets counters that its coordinator has missed, or a key has many reset trees."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ DELETE = PutRequest(b"b", b"k", delete=True, operation=7)
 
 
 def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int, int]:
-    """The cluster and the replicas. The second has given each member 50 points, and the third has none."""
+    """Return the cluster and three replicas. The second has given each member 50 points, and the third has missed the
+    writes."""
     cluster = cluster_of(conflicts, size, fanout=4, **more)
     first, second, third = cluster.preference_list(b"k")[0]
     count(cluster, second, range(SIZE), 50)
@@ -39,7 +40,7 @@ def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tup
 
 
 def most_resets(cluster: MembershipCluster) -> int:
-    """In a record or in a reply."""
+    """Return the largest number of reset markers in any stored record or conflict reply."""
     told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
     return max(told + [len(observed_resets_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
 
@@ -140,7 +141,7 @@ def test_a_put_that_cannot_fetch_counter_pages_has_an_unknown_outcome_and_resets
     assert (do(cluster, first, "ZCARD"), most_resets(cluster)) == (0, 0)
 
 
-def test_a_fallback_resets_the_counters_that_another_fallback_holds():
+def test_a_put_at_a_fallback_resets_the_counters_that_only_another_fallback_holds():
     cluster = cluster_of("siblings", 5, fanout=4)
     write_replicas, (one, other) = cluster.preference_list(b"k")
     part(cluster, write_replicas[0])

@@ -36,8 +36,8 @@ def test_adding_a_member_replicates_only_the_new_member() -> None:
 
 
 def test_a_replica_with_a_different_record_receives_the_whole_record() -> None:
-    """The write counts only then. The replicas refuse the edits, and answer the whole record with their other
-    values."""
+    """The replicas refuse the edits, so the write is acknowledged only after they get the whole record. They reply with
+    their other values."""
     cluster = large_set()
     change(cluster, 1, add(b"seen"))
     cluster.world.run(100)

@@ -1,4 +1,4 @@
-"""A GETSET that returns increments hands them to one client. Any other GETSET stays always writable."""
+"""A GETSET of a counter returns each increment to only one client. Any other GETSET stays always writable."""
 
 from __future__ import annotations
 
@@ -119,7 +119,9 @@ def test_a_cut_off_region_refuses_a_read_and_reset_but_accepts_a_plain_set() -> 
 
 
 @pytest.mark.parametrize(("creation", "old"), NO_INCREMENTS)
-def test_a_minority_can_run_getset_on_a_value_without_increments(creation: str, old: bytes | None) -> None:
+def test_the_minority_side_of_a_partition_can_run_getset_on_a_value_without_increments(
+    creation: str, old: bytes | None
+) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     cluster.part(cluster.first, cluster.fallback)

@@ -71,7 +71,7 @@ def test_a_queued_write_sees_earlier_writes_even_while_others_keep_writing(gap_m
 
 
 def test_a_write_that_raises_an_exception_does_not_block_the_others() -> None:
-    """A reply that cannot be given, and a change that no client sends."""
+    """The exceptions come from a reply callback, and from a change that no client would send."""
     cluster = SmallCluster()
 
     def bug(result: Any) -> None:

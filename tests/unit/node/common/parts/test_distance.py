@@ -176,7 +176,7 @@ def reads_asked(cluster: SmallCluster, reader: int) -> list[int]:
 
 
 def opinions(cluster: SmallCluster, number: int) -> dict[str, list[int]]:
-    """Return the node's opinions of its peers that report a problem."""
+    """Return the peers that the node considers unhealthy, by the kind of problem."""
     detector = cluster.nodes[number].peers.detector
     found = {"suspects": detector.suspects, "slow": detector.slow, "silent": detector.silent}
     return {name: list(peers) for name, peers in found.items() if peers}
@@ -259,7 +259,7 @@ def test_all_nodes_forward_a_put_to_the_same_replica_wherever_they_are() -> None
 
 
 def test_changes_of_a_key_go_through_one_replica_even_if_it_is_distant() -> None:
-    """Otherwise two clients could get the same number."""
+    """Otherwise two clients could get the same result from an increment."""
     first = SmallCluster().preference_list(b"k")[0][0]
     cluster = far_apart({1: "eu", 2: "eu", 3: "eu"} | {first: "us"})
     cluster.world.run(1_000)
@@ -331,7 +331,7 @@ def test_two_distant_writers_of_one_conflicts_none_key_let_each_other_finish() -
 
 
 def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
-    """A get at node 1 while one replica is late and not silent; (the cluster, when the get began)."""
+    """Start a get at node 1 while one replica is late but not silent. Returns the cluster and the get's start time."""
     cluster = far_apart(places)
     cluster.put(1, b"k", b"v", w=3)
     cluster.world.run(3_000)

@@ -1,4 +1,5 @@
-"""While a bucket moves to another region, the nodes there do not yet know what they would replace."""
+"""While a bucket moves to another region, the nodes there do not yet have the values that their writes would
+replace."""
 
 from __future__ import annotations
 

@@ -42,14 +42,14 @@ def test_no_peer_counts_as_silent_if_more_than_half_of_them_stop_responding(
     assert len(silence.peers) == judged
 
 
-def test_the_first_silent_peer_is_cleared_when_the_others_fall_silent_too() -> None:
+def test_a_peer_no_longer_counts_as_silent_once_the_other_peers_fall_silent_too() -> None:
     silence = Silence()
     assert silence.update({2: 30.0}, {}, 2, 1_000.0) == [2]
     silence.update({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)
     assert silence.peers == {}
 
 
-def test_a_peer_that_was_silent_is_avoided_for_as_long_again_up_to_a_limit() -> None:
+def test_a_recovered_peer_is_avoided_for_the_duration_of_its_silence_up_to_a_limit() -> None:
     silence = Silence()
     silence.update({2: 60.0}, {}, 4, 1_000.0)
     silence.update({}, {}, 4, 1_059.0)
@@ -105,7 +105,7 @@ def reads_asked(cluster: SmallCluster) -> list[int]:
 
 
 def without_hedges(cluster: SmallCluster) -> None:
-    """No read is hedged for being late, so that what happens is due to silence."""
+    """Turn off hedging of late reads, so that only silence detection causes extra reads."""
     for node in cluster.nodes.values():
         node.load.read_latency.estimate_ms = 1e9
         node.load.hedges.tokens = 0.0
@@ -166,7 +166,7 @@ def test_a_read_with_a_hedge_in_flight_asks_no_further_replica() -> None:
     cluster.put(write_replicas[0], b"k", b"v")
     cluster.world.run(1_000)
     node.load.read_latency.estimate_ms = 1.0
-    cluster.kill(write_replicas[1])  # So that fallbacks are in reserve.
+    cluster.kill(write_replicas[1])  # With a replica down, reads may use fallbacks.
     cluster.delay_ms = {write_replicas[2]: 45, fallbacks[0]: 40}
     cluster.talking = {fallbacks[0]}
     cluster.sent.clear()

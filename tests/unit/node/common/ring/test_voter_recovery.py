@@ -212,12 +212,12 @@ def test_a_paxos_promise_survives_a_restart() -> None:
 
 
 @pytest.mark.sources
-def test_a_voter_that_forgets_its_promise_is_caught() -> None:
+def test_the_tests_catch_a_voter_that_forgets_its_promise() -> None:
     with caught("a-voter-forgets-at-a-restart"):
         test_a_paxos_promise_survives_a_restart()
 
 
 @pytest.mark.sources
-def test_a_wiped_voter_that_votes_is_caught() -> None:
+def test_the_tests_catch_a_wiped_voter_that_votes() -> None:
     with caught("a-voter-without-memory-votes"):
         test_a_wiped_member_eventually_serves_without_voting_if_one_member_stays_unreachable()

@@ -9,7 +9,7 @@ GROUP = (1, 2, 3)
 
 
 class GroupCluster(TransactionCluster):
-    """Node 1 leads, and every node has compared its storage with the others."""
+    """A cluster in which node 1 is the leader, and every node has compared its storage with the others."""
 
     def __init__(self, size=3, **more):
         super().__init__(size, anti_entropy=True, **more)

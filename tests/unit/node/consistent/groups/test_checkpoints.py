@@ -30,7 +30,7 @@ def write_steadily(cluster, keys):
         cluster.world.run(1)
 
 
-def test_a_steady_load_is_stored_in_small_batches():
+def test_a_steady_stream_of_writes_is_stored_in_small_batches():
     cluster = GroupCluster()
     batches = [stored_batches(cluster, node) for node in GROUP]
     write_steadily(cluster, range(200))
@@ -52,7 +52,7 @@ def test_a_busy_key_is_stored_once_for_each_checkpoint():
 
 
 @pytest.mark.extended
-def test_a_key_that_was_stored_ahead_ends_with_its_last_value():
+def test_a_key_stored_ahead_of_a_checkpoint_still_ends_with_its_last_value():
     cluster = GroupCluster()
     write_steadily(cluster, [number % 40 for number in range(160)])
     cluster.world.run(1_000)

@@ -90,7 +90,7 @@ def test_voters_that_all_fail_as_leaders_back_off():
     assert write_for(cluster, 8_000) <= 2 * len(GROUP)
 
 
-def test_a_silent_leader_is_replaced_within_a_second_by_a_voter_that_backs_off():
+def test_a_voter_in_election_backoff_still_replaces_a_silent_leader_within_a_second():
     cluster = GroupCluster()
     for node in (2, 1) * 4:
         cluster.nodes[node].groups.groups[GROUP].take_over()

@@ -1,4 +1,5 @@
-"""Scenarios for each invariant of replica groups. Each holds, and fails with the bug that breaks its invariant."""
+"""One scenario for each invariant of replica groups. Each passes, and fails if a bug that breaks its invariant is
+planted."""
 
 from __future__ import annotations
 
@@ -312,7 +313,7 @@ def test_a_deposed_leader_learns_the_outcome_of_entries_that_it_skipped(is_sent)
     assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
 
 
-def test_an_orphaned_entry_in_a_deleted_bucket_is_not_acknowledged():
+def test_a_write_to_a_concurrently_deleted_bucket_is_acknowledged_only_if_it_is_readable_afterwards():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 1
     cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)
@@ -624,7 +625,7 @@ def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
     assert len(subscriber.pushed()) == 1
 
 
-def test_a_late_prepare_does_not_hide_entries_from_its_senders_next_term():
+def test_a_delayed_prepare_from_an_old_term_does_not_make_the_new_leader_miss_entries():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 3
     assert cluster.client(1).call("SET", "b:x", 1) == b"OK"

@@ -1,4 +1,4 @@
-"""A leader that collects the changes of a large list or stream replies as if it had written each one."""
+"""A leader that batches the changes of a large list or stream replies as if it had written each change separately."""
 
 from __future__ import annotations
 

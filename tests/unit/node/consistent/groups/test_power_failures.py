@@ -98,7 +98,7 @@ def test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot():
     assert isinstance(cluster.values_at(3), ReplyError)
 
 
-def test_a_change_right_after_a_reboot_does_not_advise_giving_up_a_living_node():
+def test_a_bucket_delete_right_after_a_reboot_does_not_advise_forcing_out_a_live_node():
     cluster = GroupCluster()
     cut_power(cluster, 2, 3)
     cluster.come_back(2, 3)

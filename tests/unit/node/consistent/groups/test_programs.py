@@ -196,7 +196,7 @@ def test_a_script_in_a_multi_is_cached_on_the_clients_node():
     cluster, script = busy_cluster(), "return redis.call('INCR', KEYS[1])"
     client = cluster.client(2)
     client.call("EVAL", script, 1, "b:x")
-    client.call("SCRIPT", "FLUSH")  # Or node 2 restarts.
+    client.call("SCRIPT", "FLUSH")  # A restart of node 2 would empty its script cache too.
     assert client.multi([("EVAL", script, 1, "b:x"), ("INCR", "b:x")]) == [2, 3]
     assert client.call("EVALSHA", sha1(script.encode()).hexdigest(), 1, "b:x") == 4
 

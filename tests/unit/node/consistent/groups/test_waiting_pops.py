@@ -25,7 +25,7 @@ def cluster_with_workers(*nodes, command=("BLPOP", "b:jobs", 0), apart_ms=2):
     return cluster, workers
 
 
-def test_a_push_and_its_pop_take_two_messages_each_and_one_entry():
+def test_a_push_and_the_blocked_pop_that_it_serves_share_one_log_entry_and_take_two_messages_each():
     cluster, (worker,) = cluster_with_workers(2)
     assert cluster.client(3).call("RPUSH", "b:jobs", "job") == 1
     assert worker.reply() == JOB
@@ -58,7 +58,7 @@ def test_workers_are_served_in_order_of_arrival(apart_ms, pause_ms):
     assert [worker.reply()[1] for worker in workers] == [b"a", b"b", b"c"]
 
 
-def test_a_node_that_has_gone_silent_is_given_no_element_after_the_wait():
+def test_a_silent_node_gets_no_element_once_the_wait_of_its_pop_has_expired():
     cluster, _ = cluster_with_workers(2)
     cluster.drops = lambda sender, target, message: 2 in (sender, target)
     cluster.world.run(POP_WAIT_MS)
@@ -74,7 +74,7 @@ def test_a_node_that_has_crashed_is_given_no_element():
     assert cluster.client(3).call("LPOP", "b:jobs") == b"job"
 
 
-def test_an_element_returns_if_the_worker_has_left():
+def test_an_element_is_put_back_if_its_worker_has_disconnected():
     cluster, (worker,) = cluster_with_workers(2)
     worker.hang_up()
     cluster.client(1).call("RPUSH", "b:jobs", "job", "next")

@@ -156,7 +156,7 @@ def test_a_transaction_that_exceeds_a_limit_writes_nothing(
 ) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", 5)
     monkeypatch.setattr(limits, "TRANSACTION_REPLIES_BYTES_MAX", 1_000)
-    cluster.run_here(1)  # A leader declines long before the real limits.
+    cluster.run_here(1)  # Bypass the leader, which would decline long before these limits.
     client, keys = cluster.client(1), [f"b:{at}" for at in range(6)]
     client.call("SET", "c:large", bytes(400))
     assert isinstance(client.multi([["SET", key, 1] for key in keys]), ReplyError)

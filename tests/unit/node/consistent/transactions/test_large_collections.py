@@ -1,4 +1,4 @@
-"""A transaction edits large collections in place. Its commands must mean the same as alone."""
+"""A transaction edits large collections in place. Its commands must behave as they do outside a transaction."""
 
 from __future__ import annotations
 

@@ -130,14 +130,14 @@ def test_an_mset_beyond_the_key_limit_is_refused_and_other_commands_keep_working
 
 
 def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
-    """The returned list receives the reply."""
+    """Reserve `key` through `node`, and return a list that will receive the reply."""
     replies: list[Any] = []
     cluster.nodes[node].transactions().reserve((b"b", key[2:].encode()), ticket, 10_000, False, replies.append)
     return replies
 
 
 @pytest.mark.parametrize("dies", [True, False])
-def test_a_long_key_reservation_ends_when_its_node_dies(cluster: TransactionCluster, dies: bool) -> None:
+def test_a_long_held_key_reservation_ends_when_its_node_dies(cluster: TransactionCluster, dies: bool) -> None:
     for key in KEYS:
         reserve(cluster, 1, key, 1)
     cluster.world.run(50)
@@ -151,7 +151,9 @@ def test_a_long_key_reservation_ends_when_its_node_dies(cluster: TransactionClus
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("command", [("SET", 1), ("INCR",), ("HSET", "f", 1), ("RPUSH", 1)])
-def test_a_long_key_reservation_yields_to_a_write(cluster: TransactionCluster, node: int, command: Any) -> None:
+def test_a_long_held_reservation_yields_to_a_waiting_write(
+    cluster: TransactionCluster, node: int, command: Any
+) -> None:
     reserve(cluster, 1, KEYS[0], 2)
     cluster.world.run(50)
     client = cluster.client(node)
@@ -163,7 +165,7 @@ def test_a_long_key_reservation_yields_to_a_write(cluster: TransactionCluster, n
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("reserved_ms", [0, 550])
-def test_long_lived_intents_yield_to_a_write(node: int, reserved_ms: int) -> None:
+def test_long_lived_transaction_intents_yield_to_a_waiting_write(node: int, reserved_ms: int) -> None:
     """The write may have spent most of its time behind the reservation."""
     cluster, results = TransactionCluster(), list[Any]()
     primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]

@@ -1,4 +1,4 @@
-"""A transaction starts from its node's own copies. They save rounds, and never change a result."""
+"""A transaction first reads its node's local copies. That saves round trips, and never changes a result."""
 
 from __future__ import annotations
 
@@ -85,7 +85,9 @@ def test_only_a_commit_that_pops_stores_a_receipt(command: str) -> None:
     ],
 )
 @pytest.mark.parametrize("watches", [False, True])
-def test_outdated_local_copies_are_never_returned(commands: list[Any], replies: list[Any], watches: bool) -> None:
+def test_a_transaction_never_returns_an_outdated_local_copy(
+    commands: list[Any], replies: list[Any], watches: bool
+) -> None:
     cluster = TransactionCluster()
     keys = {"b:x": 10, "c:y": 20, "b:pointer": "c:y"}
     writer = cluster.client(2)

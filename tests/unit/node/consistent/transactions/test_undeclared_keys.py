@@ -16,7 +16,7 @@ if ARGV[2] == 'writes' then redis.call('SET', 'b:sum', sum) end
 return sum
 """
 _NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
-"""Without a guess of its value, each of these keys ends a run of the script."""
+"""Without speculative reads, each of these keys makes the script run again."""
 
 
 def test_each_undeclared_key_is_read_once() -> None:

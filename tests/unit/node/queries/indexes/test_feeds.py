@@ -35,7 +35,7 @@ class Reader:
         self.events: dict[str, str] = {}
 
     def page(self, node: int = 1, limit: int = 7) -> Any:
-        """Whether more changes are waiting, or the error."""
+        """Read one page of the feed. Returns whether more changes are waiting, or the error."""
         reply = call(self.cluster, "KV.CHANGES", "b", "CURSOR", self.cursor, "LIMIT", limit, node=node)
         if isinstance(reply, ReplyError):
             return reply
@@ -47,7 +47,7 @@ class Reader:
         return reply[2]
 
     def catch_up(self, node: int = 1) -> dict[str, str]:
-        """The last event of each key that has changed."""
+        """Read the feed to its end, and return the last event of each key that has changed."""
         self.events = {}
         for _ in range(100):
             more = self.page(node)
@@ -130,7 +130,7 @@ def test_a_member_that_lost_the_end_of_its_feed_hides_no_later_change() -> None:
     assert reader.catch_up() == {"later": "set"}
 
 
-def test_a_restart_repeats_no_change_and_a_cursor_from_now_skips_past_changes() -> None:
+def test_a_feed_cursor_from_now_omits_earlier_changes_even_after_a_restart() -> None:
     cluster = MembershipCluster()
     fill(cluster)
     turn_on(cluster)

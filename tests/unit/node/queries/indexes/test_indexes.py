@@ -125,7 +125,7 @@ def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
 def test_an_index_query_does_not_lose_a_key_whose_term_moves_backwards_between_pages(
     monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
-    """If the replicas have forgotten where the key was, the page ends before its second listing."""
+    """If the replicas no longer have the key's former index entry, the page ends before its second listing."""
     monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
     monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
     cluster = MembershipCluster(3)

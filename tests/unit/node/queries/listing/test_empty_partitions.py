@@ -1,4 +1,4 @@
-"""A listing skips empty partitions, and misses no key for it."""
+"""A listing skips empty partitions without missing any key."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_key_that_the_coordinator_has_missed_is_listed():
     assert listed(cluster) == [b"k"]
 
 
-def test_a_clock_that_was_ahead_hides_no_key():
+def test_a_key_that_seemed_expired_is_listed_again_after_the_clock_is_corrected():
     cluster = SmallCluster(partitions=128)
     cluster.put(1, b"k", b"v", ttl_ms=60_000)
     cluster.wait(hours=1)

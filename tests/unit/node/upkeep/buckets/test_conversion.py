@@ -234,7 +234,7 @@ class Writer:
         self.writes = self.acknowledged = self.unknown = 0
         self.possible: set[bytes | None] = {None}
         self.siblings: set[bytes | None] = set()
-        """Values that may stand behind the latest one, and show when that is deleted."""
+        """Values that may be hidden by the latest one, and become visible when it is deleted."""
         self.stopped = False
 
     def write(self) -> None:
@@ -284,7 +284,7 @@ def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) ->
     cluster.value_beside_tombstone(b"quiet")
     writers: list[Writer] = []
     for turn in range(10):
-        # Keys that are left alone after a fault keep its traces.
+        # Stop about half of the writers, so that later writes do not hide what a fault did to their keys.
         for writer in writers:
             writer.stopped |= rng.random() < 0.5
         for counts in (False, False, True):
@@ -532,7 +532,7 @@ def test_a_node_that_may_have_missed_the_conversion_refuses_per_key_writes(lines
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
-def test_a_delete_that_missed_a_value_after_the_conversion_scan_does_not_remove_it(conflicts: str) -> None:
+def test_a_delete_during_a_conversion_does_not_remove_a_concurrent_value(conflicts: str) -> None:
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
     cluster.stalled = True
@@ -541,7 +541,7 @@ def test_a_delete_that_missed_a_value_after_the_conversion_scan_does_not_remove_
     cluster.cut(1, 2)
     assert isinstance(cluster.put(2, b"k", b"new", seen), PutResult)
     assert isinstance(cluster.delete(1, b"k", seen), PutResult)
-    # However the walks interleave with these writes, the copies must show the value in the new mode.
+    # However the conversion scans interleave with these writes, the copies must show the value in the new mode.
     copies = [decode_record(body) for body in cluster.bodies(b"k") if body]
     assert [one.value for one in resolve_last_write_wins(reduce(sync, copies)).siblings] == [b"new"]
     cluster.heal()

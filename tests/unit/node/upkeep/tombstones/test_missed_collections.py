@@ -96,7 +96,7 @@ def test_an_old_disk_revives_nothing_and_drops_only_collected_keys(size: int) ->
 
 
 @pytest.mark.sources
-def test_an_old_disk_that_keeps_everything_is_caught() -> None:
+def test_the_tests_catch_a_restored_disk_that_keeps_collected_keys() -> None:
     with caught("a-store-that-was-set-back-keeps-all"):
         test_an_old_disk_revives_nothing_and_drops_only_collected_keys(3)
 
@@ -156,7 +156,7 @@ def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
 
 
 @pytest.mark.extended
-def test_the_recovery_restarts_after_a_crash_half_way() -> None:
+def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
     cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -199,7 +199,7 @@ def test_stores_that_are_all_restored_together_drop_nothing() -> None:
 
 
 @pytest.mark.extended
-def test_stores_restored_to_different_days_follow_the_latest_one() -> None:
+def test_stores_restored_to_different_days_converge_on_the_latest_snapshot() -> None:
     """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
     cluster = cluster_with_data()
     disks = {1: copies(cluster)[1]}
@@ -234,7 +234,7 @@ def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
 
 
 @pytest.mark.slow
-def test_replicas_restored_to_different_days_follow_the_latest() -> None:
+def test_replicas_restored_to_different_days_converge_on_the_latest_snapshot() -> None:
     """None of the replicas is complete, because the other nodes know of later collections."""
     cluster = cluster_with_data(6)
     key = DELETED[0]
@@ -261,7 +261,7 @@ def more_keys(cluster: SmallCluster, partition: int) -> list[bytes]:
 
 
 @pytest.mark.extended
-def test_keys_with_a_single_replica_stay() -> None:
+def test_keys_with_a_single_replica_survive_the_restore_of_an_old_disk() -> None:
     cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "1", "r": "1", "w": "1"}, reply))
     for key in KEYS:
@@ -334,7 +334,7 @@ def test_a_restored_peer_learns_of_missed_collections_before_it_spreads_any_data
 def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key(
     order: tuple[int, int], late_ms: int
 ) -> None:
-    """n1 is set back to a time before the key, and has nothing to ask about. n2 still has the value."""
+    """n1 is restored to a time before the key was written, so it never asks about the key. n2 still has the value."""
     cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
     key = DELETED[0]
     disks = {1: copies(cluster)[1]}
@@ -408,7 +408,7 @@ def test_collection_timestamps_from_a_peer_are_validated() -> None:
         cluster.nodes[1].on_message(2, Introduction(1, StoreState(False, {16: (1, 1)})), 0.0)
 
 
-def test_a_peer_that_missed_a_collection_itself_reports_that_instead_of_answering() -> None:
+def test_a_node_that_learns_of_a_missed_collection_from_a_request_answers_not_ready() -> None:
     """The node learns of a collection that it has missed from a peer's question about it."""
     cluster = cluster_with_data()
     place = next(key for space, key in cluster.engines[2].data if space == Space.DATA)

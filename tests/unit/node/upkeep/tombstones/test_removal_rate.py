@@ -112,7 +112,7 @@ def test_keys_that_are_removed_on_time_do_not_count_as_backlog() -> None:
     assert questions(cluster) and backlog(cluster) == 0
 
 
-def test_the_backlog_lasts_until_the_keys_are_removed() -> None:
+def test_overdue_keys_count_as_backlog_until_they_are_removed() -> None:
     cluster = SmallCluster(options=OPTIONS)
     away = deleted(cluster)[2]
     cluster.kill(away)

@@ -132,7 +132,7 @@ def test_the_sweep_does_not_evict_cached_records() -> None:
     assert sum(taken) >= 3
 
 
-def test_the_sweep_leaves_the_cache_alone() -> None:
+def test_the_sweep_adds_no_records_to_the_cache() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")
@@ -291,7 +291,7 @@ def test_a_leftover_copy_offered_under_one_ring_is_not_dropped_under_the_next(he
     cluster.world.run(4_000)
     assert late, "it has offered what it keeps no more"
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"other", {"ttl": "7"}, reply))
-    kinds += [HoldsReply, WriteReply]  # What it is told by the next ring comes later.
+    kinds += [HoldsReply, WriteReply]  # Also delay the replies that the node gets under the next ring.
     for one in late.copy():
         transmit(*one)
     cluster.world.run(20)

@@ -66,7 +66,7 @@ def test_nodes_sweep_automatically() -> None:
     assert all(node.sweep.task.report().steps >= 1 for node in cluster.nodes.values())
 
 
-def test_while_one_replica_is_away_nothing_is_collected_however_long() -> None:
+def test_no_tombstone_is_collected_while_a_replica_is_down_however_long_that_lasts() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.kill(write_replicas[2])
@@ -269,7 +269,7 @@ def test_a_replica_that_missed_a_removal_brings_back_the_tombstone_but_not_the_v
     assert cluster.counter("collections_missed") == 1
 
 
-def test_a_late_message_or_one_of_another_ring_is_ignored() -> None:
+def test_a_collection_request_that_is_late_or_from_another_ring_version_removes_nothing() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -300,7 +300,7 @@ def test_tombstone_collection_creates_no_version_and_writes_no_other_record() ->
     assert [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()] == ceilings
 
 
-def test_trees_stay_exact_through_collections() -> None:
+def test_hash_trees_stay_exact_through_tombstone_collections() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(20):
         deleted(cluster, b"k%d" % index)
