@@ -1,4 +1,4 @@
-"""Seeds that once failed, each with what it showed. `make test-slow` runs them.
+"""Seeds that once failed, each with the bug that it exposed. `make test-slow` runs them.
 
 Any change to the code gives a seed another schedule, so a pinned seed does not prove that its bug stays away. A
 scenario in `test_scenarios.py` or `tests/guarantees/` does. To pin a seed, copy it and its options from the replay
@@ -14,7 +14,7 @@ from quorate_testing.sim.base.options import SimOptions
 
 
 class Pinned(NamedTuple):
-    """A seed, the options that it failed with, and what it showed."""
+    """A seed, the options that it failed with, and the bug that it exposed."""
 
     seed: int
     options: SimOptions

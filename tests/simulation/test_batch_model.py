@@ -1,4 +1,4 @@
-"""The model of batches and waiting pops keeps its promises, and breaks them without any one of its rules."""
+"""The model of batches and waiting pops keeps its guarantees, and violates one if any rule is removed."""
 
 from __future__ import annotations
 
@@ -40,20 +40,20 @@ CAUGHT = {
     bugs.DoesNotRequeue: (QUEUE, "element was lost"),
     bugs.RequeuesDelivered: (QUEUE, "element was duplicated"),
 }
-"""For each bug, a scenario that shows it, and the promise that breaks first."""
+"""For each bug, a scenario that shows it, and the guarantee that is violated first."""
 
 
-def test_the_protocol_keeps_its_promises_in_a_pipeline():
+def test_the_batch_protocol_is_safe_for_pipelined_commands():
     assert search(PIPELINE, Protocol()).keys() >= {"time_out", "run_declined", "take_over", "split"}
 
 
-def test_the_protocol_keeps_its_promises_in_a_queue_that_takes_every_step():
+def test_the_batch_protocol_is_safe_in_a_queue_scenario_that_exercises_every_step():
     assert search(QUEUE, Protocol()).keys() >= {step.__name__ for step in Protocol().steps()}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", LARGER, ids=lambda one: f"{' | '.join(one.pipelines)}, faults={one.faults}")
-def test_the_protocol_keeps_its_promises_in_a_larger_scenario(scenario):
+def test_the_batch_protocol_is_safe_in_a_larger_scenario(scenario):
     assert search(scenario, Protocol()).total() > 10_000
 
 

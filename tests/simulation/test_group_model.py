@@ -1,4 +1,4 @@
-"""The model of replica groups keeps its invariants, and breaks them without any one of its rules."""
+"""The model of replica groups keeps its invariants, and violates one if any rule is removed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SEEDS = {
     bugs.ShowsOldProposals: 28,
     bugs.ComparesBeforeUpgrade: 9,
 }
-"""The first seed that catches each bug. A change of the model or the search moves them."""
+"""The first seed that catches each bug. A change of the model or the search changes these seeds."""
 
 OLD = Group(1, (0, 1, 2), tuple(KEYS))
 NEW = Group(3, (3, 4, 5), tuple(KEYS))
@@ -97,7 +97,7 @@ def the_new_replicas_lose_power(scene):
 
 
 def a_comparison_outlasts_the_plan(scene):
-    """Node 3 reaches no former replica, and meets node 4 before that has the records."""
+    """Node 3 reaches no former replica, and compares with node 4 before node 4 has fetched the records."""
     scene.write()
     scene.switch()
     scene.close()
@@ -139,7 +139,7 @@ SCENES = {
     bugs.EndsPlanUnsynced: the_new_replicas_lose_power,
     bugs.ComparesAcrossRings: a_comparison_outlasts_the_plan,
 }
-"""Bugs that need too many coincidences for a short search."""
+"""A scripted scenario for each bug that a short random search would miss."""
 
 
 def play(script, node_type):

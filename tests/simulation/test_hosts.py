@@ -13,7 +13,7 @@ WORKLOADS = ("storage", "mixed", "transactions", "buckets", "tables")
 
 
 def run_until_it_occurs(what, options):
-    """Each run must pass, until one has both a load and the fault."""
+    """Run seeds until one injects the fault `what` under load. Every run must pass."""
     for seed in SEEDS:
         outcome = run(seed, options)
         assert outcome.violations == [], f"seed {seed}"
@@ -34,5 +34,5 @@ def test_each_host_fault_occurs_and_causes_no_violation(workload, kind):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["storage", "transactions", "tables"])
-def test_a_host_may_lose_the_disks_of_all_its_workers(workload):
+def test_wiping_all_disks_of_one_host_causes_no_violation(workload):
     run_until_it_occurs("disks of workers lost", SimOptions(workload=workload, seconds=8, nodes=6, faults=(LOST_HOST,)))

@@ -55,7 +55,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
     return verdict.unexplained is None
 
 
-# (kind of bucket, history, the last line with each allowed reply, and with each forbidden one)
+# Each entry is (kind of bucket, history, allowed replies to its last line, forbidden replies to its last line).
 STORIES = {
     "a later write wins": (
         "siblings",
@@ -244,7 +244,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_the_model_checks_the_last_reply_too(name: str) -> None:
+def test_the_model_accepts_allowed_replies_and_rejects_forbidden_ones(name: str) -> None:
     conflicts, (*before, last), right, wrong = STORIES[name]
     verdicts = {reply: allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
     assert verdicts == {**dict.fromkeys(right, True), **dict.fromkeys(wrong, False)}
@@ -267,7 +267,7 @@ def test_an_unanswered_rename_of_conflicts_none_keys_is_all_or_nothing(conflicts
     assert allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
 
 
-def test_an_increment_replaces_no_sibling() -> None:
+def test_an_increment_of_one_sibling_keeps_the_other_siblings() -> None:
     before = ["1 0-1: KV.GET @1 → []", "1 1-2: SET 1 → 'OK'", "1 3-4: KV.PUT 5 CTX @1 → 'OK'", "2 5-6: INCRBY 1 → 6"]
     assert allowed("siblings", [*before, "3 7-8: KV.GET → [('1', '', 0), ('6', 'application/json', 0)]"])
     assert not allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
@@ -319,7 +319,7 @@ def test_a_put_may_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> 
         ("lww", "KV.DEL", "[('a', '', 0)]"),
     ],
 )
-def test_a_put_does_not_outlive_a_context_that_covers_it(conflicts: str, write: str, rows: str) -> None:
+def test_a_value_must_not_survive_a_write_whose_context_covers_it(conflicts: str, write: str, rows: str) -> None:
     rest = ["1 2-3: KV.GET @1 → [('a', '', 0)]", f"1 5-8: {write} CTX @1 → 'OK'", f"2 20-21: KV.GET → {rows}"]
     assert not allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
     assert not allowed("none", ["1 1-6: SET a → 'OK'", *rest])
@@ -433,7 +433,7 @@ def test_the_model_finds_the_order_of_appends_with_unknown_outcomes() -> None:
         assert allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
 
 
-def test_a_watched_increment_does_not_break_its_own_condition() -> None:
+def test_an_increment_after_a_watch_is_applied_exactly_once() -> None:
     before = ["1 1-2: SET 5 → 'OK'", "2 3-4: WATCH @1 → 'OK'"]
     assert allowed("siblings", [*before, "2 5-6: INCRBY 1 → 6"], overlaps=False)
     assert not allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
@@ -464,7 +464,7 @@ def test_getex_sets_the_ttl_only_on_the_value_that_it_returns() -> None:
     assert 1005 in ends("SET 7 KEEPTTL", "5")
 
 
-def test_a_later_ttl_change_beats_one_that_a_delete_has_dropped() -> None:
+def test_a_ttl_set_after_a_delete_wins_over_a_persist_from_before_it() -> None:
     raced = [
         *("1 1-2 eu: SET a → 'OK'", "2 3-4 eu: PERSIST → 0", "2 5-6 eu: DEL → 1", "2 7-8 us: APPEND b → 2"),
         "2 9-10 eu: PEXPIREAT 1000 → 1",
@@ -473,7 +473,7 @@ def test_a_later_ttl_change_beats_one_that_a_delete_has_dropped() -> None:
 
 
 @pytest.mark.parametrize(("count", "is_allowed"), [(1, True), (3, False)])
-def test_a_conversion_from_conflicts_none_is_accepted_although_the_full_search_gives_up(
+def test_a_smaller_search_judges_a_bucket_conversion_if_the_full_search_gives_up(
     count, is_allowed, monkeypatch
 ) -> None:
     def operation(began: int, reply: int, *command: str) -> Operation:

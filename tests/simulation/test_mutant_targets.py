@@ -81,6 +81,6 @@ def test_each_planted_bug_still_applies_to_the_code_that_it_patches(name):
     ],
     ids=["target", "parameter", "attribute"],
 )
-def test_an_outdated_patch_is_noticed(name, replacement):
+def test_a_planted_bug_that_no_longer_fits_the_code_fails_the_check(name, replacement):
     with pytest.raises((AssertionError, AttributeError)):
         check(lambda patches: patches.replace(Patches, name, replacement))

@@ -66,7 +66,7 @@ FOUND_AT = {
 }
 """Seeds that shorten the longest searches. If a code change shifts the schedule, the search continues from there."""
 HUNTED_HERE = sorted(name for name, one in searchable_mutants().items() if one.options.workload != "mixed")
-"""`test_mixed` searches for the others."""
+"""The bugs that this module searches for. `test_mixed` covers those of the mixed workload."""
 
 
 def _outcome(*checks: str) -> Outcome:
@@ -74,7 +74,7 @@ def _outcome(*checks: str) -> Outcome:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)  # A rare bug can take most of its seeds.
+@pytest.mark.timeout(900)  # Finding a rare bug can take nearly all the allowed seeds.
 @pytest.mark.parametrize("name", HUNTED_HERE)
 def test_the_simulator_finds_each_planted_bug(name: str) -> None:
     mutant, first = find_mutant(name), FOUND_AT.get(name, FIRST_SEED)
@@ -108,7 +108,7 @@ def test_released_names_of_removed_mutants_still_select_a_mutant() -> None:
     assert not ALIASES.keys() & mutants().keys()
 
 
-def test_every_mutant_is_described() -> None:
+def test_every_planted_bug_has_a_description() -> None:
     found = mutants()
     assert len(found) >= 30
     for mutant in found.values():
@@ -148,7 +148,7 @@ def test_patched_code_is_restored_after_an_exception() -> None:
         assert RecordStore.merge is not genuine
 
 
-def test_a_partly_applied_mutant_is_restored() -> None:
+def test_a_mutant_that_fails_halfway_leaves_no_patch_behind() -> None:
     """The second target is missing, so the patch of the first must be undone."""
     genuine = RecordStore.merge
 
@@ -164,7 +164,7 @@ def test_a_partly_applied_mutant_is_restored() -> None:
     assert RecordStore.merge is genuine
 
 
-def test_an_inherited_method_is_inherited_again_after_a_mutant() -> None:
+def test_undoing_the_patch_of_an_inherited_method_leaves_no_override() -> None:
     assert "on_time" not in vars(ExtendedPut)
     patches = Patches()
     assert patches.replace(ExtendedPut, "on_time", None) is PutOperation.on_time

@@ -40,8 +40,8 @@ def test_an_acknowledgement_for_an_earlier_incarnation_of_a_node_is_ignored() ->
 
 def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
     """One replica applies the write, and all its messages are lost. The others refuse, because their disks have not
-    reserved epochs yet. One replica's refusal says nothing about another. (Forwards rotate, so each comes first
-    once.)"""
+    reserved epochs yet. One replica's refusal says nothing about another. The test runs three times, so that each
+    replica is tried first once."""
     for forwards_before in range(3):
         story = ScriptedSimulation(nodes=4, durability="os")
         stored_key = story.cluster.locate(BUCKET, b"k")
@@ -68,7 +68,7 @@ def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
 
 
 def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
-    """This reproduces the fault of riak_kv#679 on whole nodes."""
+    """This reproduces the bug of riak_kv#679 on whole nodes."""
     story = ScriptedSimulation(nodes=3, durability="os")
     for value in (b"1", b"2", b"3"):
         story.put(1, b"k", value)
@@ -90,7 +90,7 @@ def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
 
 
 def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
-    """The majority side goes on; the write that only one node took is reported as unknown, and may appear."""
+    """The majority side keeps serving. A write that only the isolated node stored is unknown, and may appear later."""
     story = ScriptedSimulation(nodes=3)
     story.put(2, b"k", b"before")
     story.passes(100)
@@ -108,7 +108,7 @@ def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
 
 
 def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
-    """A wiped node without peers took a put of a strict bucket as a fallback: it had forgotten that it is strict."""
+    """Regression: a wiped, isolated node had lost a bucket's `strict` setting, and accepted a put as a fallback."""
     story = ScriptedSimulation(nodes=5)
     story.set_bucket(strict="true")
     key = story.key_without_replica(4)
@@ -126,7 +126,8 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
 
 
 def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
-    """The put ended before its sync did. The record that was sent afterwards was empty, and so were its hints."""
+    """Regression: when a put ended before its sync did, the record that was sent afterwards and its hints
+    were empty."""
     story = ScriptedSimulation(nodes=5, durability="fsync")
     key = story.key_without_replica(4)
     story.cut_off(4)
@@ -199,7 +200,7 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
 
 
 def test_a_replica_and_its_fallback_count_as_one_copy() -> None:
-    """Both acknowledged, but by then the fallback's hint had been delivered, so W=2 left a single copy."""
+    """Regression: a replica and its fallback both acknowledged, but the hint was already delivered: W=2, one copy."""
     story = ScriptedSimulation(nodes=5, durability="fsync")
     coordinator, slow, silent = story.replicas(b"k")
     stored_key = story.cluster.locate(BUCKET, b"k")
@@ -270,7 +271,7 @@ def test_a_coordinator_killed_during_a_put_reuses_no_dot(batches: bool) -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_put_that_is_sent_before_its_commit_is_caught() -> None:
+def test_the_planted_bug_of_sending_a_put_before_storing_it_is_caught() -> None:
     """Seeds rarely show this bug, because hints soon bring the lost event back."""
     with caught("reply-before-the-commit"):
         assert "dot" not in dots_reused_after_kill_during_put()

@@ -92,7 +92,7 @@ def test_different_seeds_choose_different_clusters_and_clients() -> None:
 
 
 def test_members_share_hosts_but_replicas_of_a_key_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Checks the placement of the real replicas, and of those that a choice which ignores hosts would give."""
+    """The real placement passes the check, and a placement that ignores hosts fails it."""
     ring = staged(make_ring(6, 3, Layout(members_on_host=2, zones=2)))
     assert len({member.host for member in ring.members}) == 3
     assert check_placement(ring, 3) == []

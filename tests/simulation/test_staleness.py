@@ -25,7 +25,7 @@ SPACING_MS = 40.0
 OBSERVED = 400
 """Number of put-and-read pairs for each measured delay."""
 TOLERANCE = 0.075
-"""Three standard deviations of an observed share at its worst, 0.5."""
+"""Three standard deviations of an observed share, at the share of 0.5 where the variance is highest."""
 LATE = 0.05
 """Extra tolerance for estimates that are too low. The baseline delay in `net.age` rises by a thousandth of the elapsed
 time, which is about half a millisecond on these slow, idle links."""

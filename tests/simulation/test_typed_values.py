@@ -35,7 +35,7 @@ def test_no_increment_and_no_member_is_lost_or_doubled(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_without_faults_every_change_succeeds() -> None:
+def test_without_faults_every_write_to_a_counter_or_collection_succeeds() -> None:
     outcome = run(1, SimOptions(seconds=8, cell_clients=6, faults=()))
     assert outcome.violations == []
     assert {name for name in outcome.operations if "cells" in name} == {"cells changed", "cells read"}

@@ -23,7 +23,7 @@ class FakeGetResult:
 
 
 class FakeBucket:
-    """Stores one version of each key. A put with another context than the key's would leave a sibling."""
+    """Stores one version of each key. A put with an outdated context is counted in `siblings`."""
 
     def __init__(self, fail_every: int = 0) -> None:
         self.versions: dict[bytes, int] = {}

@@ -12,7 +12,7 @@ OPERATIONS_PER_S = 30_000
 
 @pytest.fixture
 def counted_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A closed loop ends after a number of operations instead of a time, so a slow machine does as many."""
+    """End a closed loop after a fixed number of operations instead of a time, so machine speed does not matter."""
 
     async def counted(next_operation, workers, seconds, to, stopped):
         done = count()

@@ -27,7 +27,7 @@ def nowhere() -> Iterator[Cluster]:
 
 
 class OnceAllHaveEnded(list[str]):
-    """Phases that start after the processes have ended."""
+    """A list of phases that delays the run until the load processes have exited."""
 
     def __iter__(self) -> Iterator[str]:
         for process in multiprocessing.active_children():
@@ -35,7 +35,7 @@ class OnceAllHaveEnded(list[str]):
         return super().__iter__()
 
 
-def test_a_load_process_exits_quietly_if_the_first_one_died_with_unread_messages(
+def test_a_load_process_exits_quietly_if_its_parent_died_with_unread_messages(
     nowhere: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processes, "connect", FakeCluster())

@@ -62,7 +62,7 @@ def test_each_ycsb_workload_has_its_specified_mix_of_operations(
     assert counts[write] / 2000 == pytest.approx(share, rel=0.5 if share < 0.1 else 0.15)
 
 
-def test_ycsb_has_its_own_keys_records_and_bucket(bench: Bench, cluster: FakeCluster) -> None:
+def test_ycsb_workloads_write_ycsb_keys_and_records_to_their_own_bucket(bench: Bench, cluster: FakeCluster) -> None:
     lines = bench("--workload", "E,f", "--fields", "3", "--field-bytes", "7", *FEW)
     assert [(line["phase"], line.get("applicable")) for line in lines] == [("load", None), ("e", False), ("f", None)]
     bucket = cluster.buckets[b"ycsb"]
@@ -75,7 +75,7 @@ def test_ycsb_has_its_own_keys_records_and_bucket(bench: Bench, cluster: FakeClu
 
 
 @pytest.mark.extended
-def test_loading_and_running_can_be_separate(bench: Bench) -> None:
+def test_the_ycsb_load_and_run_phases_can_be_separate_commands(bench: Bench) -> None:
     (unloaded,) = bench("--workload", "c", "--phases", "run", *FEW)
     assert (unloaded["count"], set(unloaded["errors"]), unloaded["failed_puts"]) == (0, {"MissingValue"}, 0)
     assert [line["phase"] for line in bench("--workload", "c", "--phases", "load", *FEW)] == ["load"]
@@ -128,7 +128,7 @@ def test_runs_are_plotted(bench: Bench) -> None:
     assert Path("a.png").read_bytes().startswith(b"\x89PNG")
 
 
-def test_a_plot_without_matplotlib_names_the_extra(
+def test_plotting_without_matplotlib_says_how_to_install_it(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     bench("--workload", "get", "--output", "a.json", *FEW)
@@ -148,7 +148,7 @@ def test_files_that_are_not_bench_results_are_refused(
 
 
 @given(st.dictionaries(st.integers(1, histograms.LATENCY_US_MAX), st.integers(1, 10**9), max_size=20))
-def test_histograms_keep_three_digits(latencies_us: dict[int, int]) -> None:
+def test_encoded_histograms_keep_three_significant_digits(latencies_us: dict[int, int]) -> None:
     decoded = histograms.decode(histograms.encode(latencies_us))
     expected = Counter[int]()
     for latency_us, count in latencies_us.items():

@@ -56,7 +56,7 @@ class Checkout:
         (path / "setup.py").write_text(SETUP)
         for name in ("pyproject.toml", "README.md"):
             (path / name).write_text("")
-        # At the lowest priority, a test would wait for minutes on a busy machine.
+        # Replace `nice`: at the lowest priority, a test would wait for minutes on a busy machine.
         (path / "tools" / "nice").write_text('#!/bin/sh\nshift 2\nexec "$@"\n')
         (path / "tools" / "nice").chmod(0o755)
         self.begun, self.go_on = path / "begun", path / "go_on"
@@ -68,7 +68,7 @@ class Checkout:
         return self._start("compile.py")
 
     def run(self) -> tuple[subprocess.Popen[str], str]:
-        """Start what `make run` starts. Returns its first line too."""
+        """Start the command behind `make run`. Returns the process and its first line of output."""
         process = self._start("run.py", sys.executable, "-c", CLUSTER)
         assert process.stdout is not None
         first = process.stdout.readline()
@@ -102,7 +102,7 @@ class Checkout:
             if process.poll() is None:
                 os.killpg(process.pid, 9)
             process.communicate()
-        # A compiler in the background fails if its order is empty.
+        # Release any compiler that still waits in the background: it reads an empty instruction, and fails.
         os.close(os.open(self.go_on, os.O_RDWR))
 
 
@@ -164,7 +164,7 @@ def press_ctrl_c(process: subprocess.Popen[str]) -> str:
     return last_line(process)
 
 
-def test_the_compiler_continues_after_ctrl_c_as_the_message_says(checkout: Checkout) -> None:
+def test_ctrl_c_leaves_the_background_compiler_running_and_says_so(checkout: Checkout) -> None:
     process, first = checkout.run()
     assert "being compiled" in first
     checkout.wait_begun()

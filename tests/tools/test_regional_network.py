@@ -39,7 +39,7 @@ def test_an_incomplete_or_wrong_list_of_latencies_is_refused(text: str, complain
         parse_delays(text)
 
 
-def test_the_virtual_switch_delays_only_frames_between_different_ports() -> None:
+def test_the_virtual_switch_delays_only_frames_of_the_configured_source_and_target() -> None:
     async def check() -> None:
         loop = asyncio.get_running_loop()
         hosts = []
@@ -60,7 +60,8 @@ def test_the_virtual_switch_delays_only_frames_between_different_ports() -> None
                 return (loop.time() - began) * 1000
 
             async def is_prompt(source: int, target: int) -> bool:
-                """A busy machine may hold up one frame, but a delay holds up all."""
+                """True if any frame arrives promptly. A busy machine may delay one frame, but a configured delay
+                affects all."""
                 return min([await took_ms(source, target, address(target)) for _ in range(5)]) < DELAY_MS
 
             assert await took_ms(0, 1, BROADCAST) >= DELAY_MS, "a frame for all ports"

@@ -117,7 +117,7 @@ def test_the_search_accepts_a_linearizable_history(history: list[Operation]) -> 
 
 
 @pytest.mark.parametrize("history", [*BAD.values(), *BAD_CAS.values()], ids=[*BAD, *BAD_CAS])
-def test_a_bad_history_is_not_linearizable_and_shows_where_every_order_fails(history: list[Operation]) -> None:
+def test_the_search_rejects_a_non_linearizable_history_and_shows_where_it_fails(history: list[Operation]) -> None:
     judgement = search(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert judgement.offenders

@@ -53,10 +53,10 @@ class TestOfHistory:
     def test_a_read_is_matched_with_the_write_of_its_value(self) -> None:
         assert self.reads(get(30, {A: 1}, ONE), get(40, {A: 1, B: 1}, TWO)) == [1, 2]
 
-    def test_the_returned_value_counts_and_not_the_expected_one(self) -> None:
+    def test_a_read_is_matched_by_its_value_even_if_its_clock_covers_a_later_write(self) -> None:
         assert self.reads(get(30, {A: 1, B: 1}, ONE)) == [1]
 
-    def test_an_empty_read_is_matched_by_its_context(self) -> None:
+    def test_an_empty_read_is_matched_with_the_latest_write_that_its_clock_covers(self) -> None:
         assert self.reads(get(30, {})) == [None], "never written"
         assert self.reads(get(30, {A: 2, B: 1})) == [3], "the delete stands"
         assert self.reads(get(30, {A: 1, B: 1})) == [2], "it has expired"
@@ -66,14 +66,14 @@ class TestOfHistory:
         assert self.reads(read, writes=(put(2, 10),)) == [UNKNOWN_EVENT]
         assert self.measured(read, writes=[put(2, 10)]) == {LINEARIZABLE: 0, NOT_LINEARIZABLE: 0, UNDECIDED: 1}
 
-    def test_good_and_bad_keys_are_counted(self) -> None:
+    def test_keys_are_counted_as_linearizable_or_not(self) -> None:
         good = get(30, {A: 2, B: 1})
         bad = get(40, {A: 1}, ONE)
         assert self.measured(good) == {LINEARIZABLE: 1, NOT_LINEARIZABLE: 0, UNDECIDED: 0}
         assert self.measured(good, bad) == {LINEARIZABLE: 0, NOT_LINEARIZABLE: 1, UNDECIDED: 0}
         assert self.measured() == {LINEARIZABLE: 0, NOT_LINEARIZABLE: 0, UNDECIDED: 0}, "nobody has read"
 
-    def test_the_first_bad_key_is_explained(self) -> None:
+    def test_the_first_non_linearizable_key_gets_an_explanation(self) -> None:
         history = History([put(1, 0), put(2, 10)], [get(30, {A: 1}, ONE)])
         found = measure_registers(history, [KEY], observer_of(*STORED), QUORUM)
         assert found.first_bad is not None
@@ -106,7 +106,7 @@ class TestOfHistory:
         assert failed.outcome == FAILED
         assert registers_of(History([failed], []), [KEY], observer_of(), QUORUM)[KEY] == []
 
-    def test_other_keys_and_collected_keys_are_not_checked_as_registers(self) -> None:
+    def test_unlisted_and_collected_keys_are_not_checked_as_registers(self) -> None:
         history = History([put(1, 0)], [get(30, {A: 1}, ONE)])
         tombstones = CollectedTombstones(
             horizon_ms=int, now_us=int, replicas=lambda key: (), known=lambda member, key: None
@@ -217,14 +217,14 @@ BAD = {
 
 class TestMetadata:
     @pytest.mark.parametrize("story", GOOD.values(), ids=GOOD)
-    def test_legal_register_histories_pass(self, story: Story) -> None:
+    def test_linearizable_metadata_histories_pass(self, story: Story) -> None:
         assert story.checks == []
 
     @pytest.mark.parametrize("story", BAD.values(), ids=BAD)
-    def test_illegal_register_histories_are_found(self, story: Story) -> None:
+    def test_non_linearizable_metadata_histories_are_reported(self, story: Story) -> None:
         assert story.checks == [Check.METADATA]
 
-    def test_the_newest_rings_count_as_reads(self) -> None:
+    def test_a_new_ring_that_reverts_a_setting_is_reported(self) -> None:
         story = Story().set("1", 0).set("2", 20)
         for value, at_us in (("0", 2), ("1", 15), ("2", 25)):
             story.log.newest(None, {TTL: value}, at_us)
@@ -247,11 +247,11 @@ class TestMetadata:
         assert findings.counts[UNDECIDED] == 1
         assert findings.violations == []
 
-    def test_an_answer_is_translated_into_an_outcome(self) -> None:
+    def test_an_operators_reply_is_classified_as_ok_failed_or_unknown(self) -> None:
         assert [outcome_of(reply) for reply in (DONE, NOT_DONE, NOBODY_KNOWS)] == [OK, FAILED, UNKNOWN]
         assert outcome_of(Failure("caller", "another plan is under way")) == FAILED
 
-    def test_each_command_has_a_unique_value_and_one_answer(self) -> None:
+    def test_the_operator_log_refuses_a_reused_value_and_a_second_reply(self) -> None:
         log = OperatorLog({TTL: "0"})
         with pytest.raises(AssertionError, match="nobody asked for"):
             log.record_request(TTL, "0", 5)

@@ -26,7 +26,7 @@ def test_the_zone_checker_accepts_a_linearizable_history(history: list[Operation
 
 
 @pytest.mark.parametrize("history", BAD.values(), ids=BAD)
-def test_a_bad_history_is_not_linearizable_and_the_offenders_are_named(history: list[Operation]) -> None:
+def test_the_zone_checker_rejects_a_non_linearizable_history_and_names_the_offenders(history: list[Operation]) -> None:
     judgement = check_zones(history)
     assert judgement.verdict == NOT_LINEARIZABLE
     assert all(repr(operation.value) in judgement.explanation for operation in judgement.offenders)
@@ -65,7 +65,7 @@ def test_the_zone_checker_refuses_an_impossible_operation(odd: Operation) -> Non
         check_zones([odd])
 
 
-def test_the_zone_checker_checks_a_long_history_as_a_whole() -> None:
+def test_the_zone_checker_finds_one_stale_read_in_a_long_history() -> None:
     """A single stale read among twenty thousand operations."""
     history = []
     for number in range(10_000):

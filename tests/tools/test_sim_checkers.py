@@ -30,7 +30,7 @@ SECOND = record({A: 2}, sibling(A, 2, b"two"))
 
 
 class TestNoLoss:
-    def test_a_client_replaces_its_own_put_although_no_disk_showed_the_one_before(self) -> None:
+    def test_a_put_that_its_client_overwrote_before_it_reached_a_disk_is_not_lost(self) -> None:
         unseen = write(b"one", acked={A: 1}, context=None)
         second = write(b"two", number=1, acked={A: 2}, context={A: 1}, follows=unseen)
         third = write(b"three", number=2, acked={A: 3}, context={A: 2}, follows=second)
@@ -70,12 +70,12 @@ class TestNoLoss:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, context={A: 1})]
         assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
 
-    def test_a_replacement_that_is_missing_in_the_end_does_not_excuse_a_loss(self) -> None:
+    def test_a_value_is_lost_if_the_write_that_replaced_it_is_missing_from_the_final_record(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         final = record({A: 1})
         assert checks(check_no_loss(writes, final, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
 
-    def test_what_the_coordinator_saw_counts_as_context_of_an_overwriting_put(self) -> None:
+    def test_a_put_without_a_context_replaces_the_values_that_its_coordinator_held(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context=None)]
         assert check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False) == []
         blind = observer_of(record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two")))
@@ -92,7 +92,7 @@ class TestNoLoss:
         assert checks(check_no_loss(writes, record({A: 1, B: 1}, early), observer, True)) == [Check.LOST_WRITE]
         assert checks(check_no_loss(writes, record({A: 1, B: 1}, late), observer, False)) == [Check.LOST_WRITE]
 
-    def test_one_acknowledged_dot_of_a_repeated_write_is_enough(self) -> None:
+    def test_a_retried_write_is_not_lost_if_its_acknowledged_dot_survives(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=4), sibling(B, 1, b"one", operation=4))
         writes = [write(b"one", acked={B: 1}, operation=4)]
         observer = observer_of(twice)
@@ -101,7 +101,7 @@ class TestNoLoss:
             Check.LOST_WRITE
         ]
 
-    def test_an_acknowledged_delete_is_a_write_like_any_other(self) -> None:
+    def test_an_acknowledged_delete_that_vanished_is_reported_as_lost(self) -> None:
         deleted = record({A: 1}, sibling(A, 1, b"", operation=8, delete=True))
         writes = [write(b"", acked={A: 1}, operation=8, delete=True)]
         assert check_no_loss(writes, deleted, observer_of(deleted), False) == []
@@ -115,18 +115,18 @@ class TestNoLoss:
 class TestNothingBack:
     WRITES = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
 
-    def test_a_replaced_value_that_stays_away_passes(self) -> None:
+    def test_a_replaced_value_that_never_reappears_passes(self) -> None:
         assert check_no_resurrection(self.WRITES, SECOND, observer_of(FIRST, SECOND)) == []
 
     def test_a_replaced_value_that_returns_is_reported(self) -> None:
         both = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
         assert checks(check_no_resurrection(self.WRITES, both, observer_of(FIRST, SECOND))) == [Check.RESURRECTION]
 
-    def test_a_write_of_unknown_outcome_promises_nothing(self) -> None:
+    def test_a_value_may_survive_an_overwrite_whose_outcome_is_unknown(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         assert check_no_resurrection(writes, FIRST, observer_of(FIRST, SECOND)) == []
 
-    def test_a_put_replaces_the_other_attempts_of_the_writes_that_it_has_read(self) -> None:
+    def test_a_reply_with_a_retry_beside_the_put_that_replaced_it_is_reported(self) -> None:
         first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
         writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
 
@@ -137,7 +137,7 @@ class TestNothingBack:
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
         assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
 
-    def test_later_puts_also_replace_the_attempts_that_their_ancestors_read(self) -> None:
+    def test_a_retry_that_survives_beside_an_indirect_replacement_is_reported(self) -> None:
         first, second, third = sibling(A, 1, b"one", operation=7), sibling(A, 2, b"two"), sibling(A, 3, b"three")
         final = Record({A: 3, B: 1}, [third, Sibling(B, 1, 1, b"one", operation=7, ended=(7,))])
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
@@ -187,7 +187,7 @@ class TestQuorumReads:
             "a loss before the write excuses nothing"
         )
 
-    def test_a_disk_that_was_wiped_is_filled_before_it_counts(self) -> None:
+    def test_a_wiped_disk_does_not_excuse_missing_a_write_that_a_majority_acknowledged(self) -> None:
         for w, expected in ((2, [Check.STALE_READ]), (1, [])):
             history = History(
                 [write(b"one", number=1, acked={A: 1}, w=w)], [self.read(30, {}, r=3)], [20], wipes_us=[20]
@@ -204,7 +204,7 @@ class TestNotFound:
         history = History([entry], [ReadEntry(KEY, r, 30, 35, clock or {}, [], strict=False)], **losses)
         return checks(check_not_found(history, observer_of(FIRST).acked_dots, 3, 2))
 
-    def test_one_of_the_queried_replicas_must_have_had_the_write(self) -> None:
+    def test_not_found_is_reported_only_if_the_read_quorum_must_overlap_the_write(self) -> None:
         assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == [Check.NOT_FOUND]
         assert (
             self.judge(write_replicas=1, r=2)
@@ -233,7 +233,7 @@ class TestFailedNeverAppears:
         for entry in (write(b"one", unknown=True), write(b"one", acked={A: 1}), write(b"one", attempts_open=1)):
             assert check_failed_never_appears(History([entry]), observer_of(FIRST), {KEY: FIRST}) == []
 
-    def test_a_failed_or_foreign_value_in_an_answer_is_reported(self) -> None:
+    def test_a_returned_value_that_failed_or_was_never_written_to_the_key_is_reported(self) -> None:
         answer = ReadEntry(KEY, 2, 0, 1, {A: 1}, [sibling(A, 1, b"one")])
         assert checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == [
             Check.FAILED_WRITE
@@ -251,7 +251,7 @@ class TestFailedNeverAppears:
 
 
 class TestObserver:
-    def test_a_dot_names_only_one_write(self) -> None:
+    def test_a_dot_that_two_writes_share_is_reported(self) -> None:
         assert observer_of(FIRST, SECOND).violations == []
         reused = observer_of(FIRST, record({A: 1}, sibling(A, 1, b"another")))
         assert checks(reused.violations) == ["dot"]
@@ -267,11 +267,11 @@ class TestObserver:
         assert observer.dots_of(write(b"one", operation=4)) == [(A, 1), (B, 2)]
         assert observer.acked_dots(write(b"one", operation=4), {B: 2}) == [(B, 2)]
 
-    def test_what_a_coordinator_saw_is_noted_at_the_coordinator_only(self) -> None:
+    def test_the_observer_takes_a_coordinators_clock_only_from_the_coordinators_disk(self) -> None:
         assert observer_of(FIRST, SECOND).seen_clock(KEY, (A, 2)) == {A: 1}
         assert observer_of(FIRST, SECOND, member=2).seen_clock(KEY, (A, 2)) == {}
 
-    def test_acknowledged_events_are_joined(self) -> None:
+    def test_the_observer_joins_the_clocks_of_all_acknowledgements(self) -> None:
         observer = observer_of(FIRST, SECOND)
         observer.acknowledged(write(b"two"), {A: 2})
         observer.acknowledged(write(b"one"), {A: 1})

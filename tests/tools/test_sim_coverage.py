@@ -68,7 +68,7 @@ def test_a_run_with_too_little_activity_is_reported_with_the_reason(
     assert [(one.seed, reason in one.reason) for one in idle] == ([(7, True)] if reason else [])
 
 
-def test_idle_nodes_are_not_flagged_in_a_run_without_faults() -> None:
+def test_a_run_with_faults_disabled_is_not_flagged_as_idle() -> None:
     outcome = outcome_of(faults={"heal": 1}, reached={"forwards": 1})
     assert idle_reason(outcome, SimOptions(faults=())) == ""
 

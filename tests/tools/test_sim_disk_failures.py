@@ -149,7 +149,7 @@ class QuietSimulation:
         return "" if node is None else node.read_only_mode.reason
 
 
-def test_a_node_is_fenced_by_its_disk_until_it_is_restarted() -> None:
+def test_a_node_whose_disk_failed_stays_fenced_until_it_is_restarted() -> None:
     bench = QuietSimulation()
     machine = bench.cluster.machines[1]
     machine.disk.fail_with(StorageError("EIO: input/output error"), SYNCS)

@@ -84,7 +84,7 @@ def test_a_scheduled_crash_can_occur_between_two_loop_turns_of_the_same_instant(
     assert ran == ["a"]
 
 
-def test_a_scheduled_crash_that_is_skipped_keeps_the_callbacks_in_order() -> None:
+def test_a_scheduled_fault_that_spares_the_process_keeps_its_callbacks_in_order() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []

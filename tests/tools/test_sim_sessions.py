@@ -32,7 +32,7 @@ def put(
     strict: bool = True,
     operation: int = 0,
 ) -> WriteEntry:
-    """A put from `at_us`, acknowledged 5 µs later with the clock `acked`."""
+    """A put that begins at `at_us`, and is acknowledged 5 µs later with the clock `acked`."""
     entry = WriteEntry(at_us, KEY, value, context=context, w=w, session=session, strict=strict, operation=operation)
     entry.context_source = source
     entry.invoked_us = at_us
@@ -42,7 +42,7 @@ def put(
 
 
 def read(at_us: int, clock: VersionVector, *values: tuple[int, int, bytes], r: int = 2, session: int = 1) -> ReadEntry:
-    """A strict read from `at_us`, answered 5 µs later with these (actor, counter, value)."""
+    """A strict read at `at_us`, answered 5 µs later with `values`, each an (actor, counter, value)."""
     return ReadEntry(KEY, r, at_us, at_us + 5, clock, [sibling(*value) for value in values], session=session)
 
 
@@ -110,32 +110,34 @@ class TestReadYourWrites:
         assert found(self.judge({A: 7})) == []
 
     @pytest.mark.parametrize("case", CASES_WITHOUT_A_QUORUM)
-    def test_nothing_is_required_without_overlapping_quorums_or_across_sessions(self, case: dict[str, int]) -> None:
+    def test_a_read_may_miss_a_write_of_another_session_or_without_overlapping_quorums(
+        self, case: dict[str, int]
+    ) -> None:
         findings = self.judge({}, **case)
         assert found(findings) == []
         assert findings.pairs[Check.READ_YOUR_WRITES] == 0
 
-    def test_r_1_overlaps_w_3(self) -> None:
+    def test_a_read_with_r_1_must_see_a_write_with_w_3(self) -> None:
         assert found(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
 
-    def test_a_sloppy_write_promises_nothing(self) -> None:
+    def test_a_read_may_miss_its_sessions_sloppy_write(self) -> None:
         assert found(run_checks([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
 
     def test_a_read_that_began_before_the_acknowledgement_may_miss_the_write(self) -> None:
         assert found(run_checks([put(b"one", 10, {A: 1})], [read(15, {})], ONE)) == []
 
     @pytest.mark.parametrize("loss_us", [10, 12, 20, 30, 35])
-    def test_a_loss_since_the_write_began_excuses_a_miss(self, loss_us: int) -> None:
+    def test_a_read_may_miss_a_write_if_data_was_lost_since_the_write_began(self, loss_us: int) -> None:
         assert found(self.judge({}, losses_us=[loss_us])) == []
         assert found(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
-    def test_an_earlier_unrelated_or_unacknowledged_loss_excuses_no_miss(self) -> None:
+    def test_a_loss_that_cannot_have_affected_the_write_does_not_excuse_missing_it(self) -> None:
         assert found(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
 
-    def test_an_acknowledgement_that_fits_two_dots_requires_nothing(self) -> None:
+    def test_a_read_may_miss_either_dot_if_it_is_unknown_which_was_acknowledged(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
         assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
         assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
@@ -145,7 +147,7 @@ class TestReadYourWrites:
         assert found(self.judge({}, tombstones=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
         assert found(self.judge({}, tombstones=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
 
-    def test_losses_of_one_key_and_of_all_count_together(self) -> None:
+    def test_a_loss_of_all_keys_excuses_a_miss_even_if_the_key_has_its_own_earlier_loss(self) -> None:
         assert found(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
 
 
@@ -162,7 +164,7 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
         assert self.judge({A: 1}, {B: 3}) == [Check.MONOTONIC_READS]
 
-    def test_a_smaller_read_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
+    def test_a_read_with_r_below_n_may_miss_a_write_that_is_on_only_one_replica(self) -> None:
         assert self.judge({A: 1}, {}, r=2) == []
 
     def test_a_read_includes_writes_acknowledged_by_an_overlapping_quorum(self) -> None:
@@ -170,7 +172,7 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, r=1, acked=True) == []
         assert self.judge({B: 1}, {}, r=2, acked=True) == [], "the first read did not know it"
 
-    def test_an_acknowledged_write_is_found_behind_an_unacknowledged_one(self) -> None:
+    def test_a_read_must_keep_an_acknowledged_write_that_an_earlier_reads_clock_covered(self) -> None:
         assert self.judge({A: 9}, {}, r=2, acked=True) == [Check.MONOTONIC_READS]
 
     @pytest.mark.parametrize("loss_us", [20, 22, 30, 42])
@@ -193,15 +195,15 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, tombstones=collected(30, {A: 1})) == []
         assert self.judge({A: 1}, {}, tombstones=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
 
-    def test_losses_before_the_first_read_began_excuse_nothing(self) -> None:
+    def test_a_loss_before_the_first_read_does_not_excuse_a_non_monotonic_read(self) -> None:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, losses_us=[19]) == [Check.MONOTONIC_READS]
 
-    def test_a_legitimate_loss_excuses_both(self) -> None:
+    def test_a_permitted_loss_between_two_reads_excuses_missing_an_acknowledged_write(self) -> None:
         assert self.judge({A: 1}, {}, losses_us=[30], acked=True) == []
         assert self.judge({A: 1}, {}, key_losses_us={KEY: [30]}, acked=True) == []
 
-    def test_while_the_members_change_only_quorums_are_promised(self) -> None:
+    def test_during_membership_changes_only_acknowledged_writes_must_stay_visible(self) -> None:
         assert self.judge({A: 1}, {}, quorum_min=2) == []
         assert self.judge({A: 1}, {}, quorum_min=2, acked=True) == [Check.MONOTONIC_READS]
 
@@ -241,13 +243,13 @@ class TestCausality:
         writes = [*self.writes(source), put(b"three", 30, {B: 2})]
         assert found(run_checks(writes, [], ONE, TWO)) == [guarantee]
 
-    def test_an_acknowledgement_need_not_know_a_put_of_which_a_later_event_exists(self) -> None:
+    def test_an_acknowledgements_clock_may_omit_a_put_that_got_a_second_dot(self) -> None:
         writes = [*self.writes("put"), put(b"three", 30, {B: 2})]
         again = record({A: 2}, sibling(A, 2, b"one"))
         assert found(run_checks(writes, [], ONE, again, TWO)) == []
         assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == [Check.MONOTONIC_WRITES]
 
-    def test_a_replaced_value_of_the_same_actor_is_not_shown(self) -> None:
+    def test_a_read_that_shows_a_value_beside_its_replacement_by_the_same_actor_fails(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}), put(b"two", 20, {A: 2}, context={A: 1}, source="put")]
         both = ((A, 1, b"one"), (A, 2, b"two"))
@@ -274,7 +276,7 @@ class TestCausality:
 
 
 def violations_by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:
-    """(guarantee, when the offending read began), from every pair of operations; without losses."""
+    """Return (guarantee, start of the offending read) by checking every pair of operations. Ignores losses."""
     bad: set[tuple[str, int]] = set()
     acked = [
         (write, ack, dot)

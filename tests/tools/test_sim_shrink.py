@@ -20,7 +20,7 @@ OTHER = Violation(Check.CONVERGENCE, "replicas differ")
 
 
 class FakeSimulator:
-    """A fake simulator: fault i strikes at second i, and the bug needs some of the faults, and time to show."""
+    """A fake simulator: fault i strikes at second i, and the bug shows some time after certain faults."""
 
     def __init__(self, faults: int, needed: Iterable[int], begins_s: float = 0.0, clients: int = 1) -> None:
         self.faults = faults

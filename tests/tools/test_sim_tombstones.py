@@ -84,7 +84,7 @@ def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
     assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
 
 
-def test_a_dead_sibling_may_be_dropped_from_a_record_without_confirmation() -> None:
+def test_a_dead_sibling_may_be_dropped_from_a_record_even_if_a_replica_is_outdated() -> None:
     world = ThreeReplicas()
     world.known[2] = {}
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])
@@ -93,7 +93,7 @@ def test_a_dead_sibling_may_be_dropped_from_a_record_without_confirmation() -> N
     assert world.remove(1, both, Record(both.clock, both.siblings[:1])) == [Check.TOMBSTONES], "that one lives"
 
 
-def test_a_value_replaced_by_a_collected_one_must_not_return() -> None:
+def test_a_deleted_value_must_not_return_after_its_tombstone_is_collected() -> None:
     world = ThreeReplicas()
     world.remove(1)
     world.tombstones.stored(1, KEY, DELETED)

@@ -56,7 +56,7 @@ def later(*counters: int) -> list[Record]:
     return [record({A: counter}, sibling(A, counter, b"one")) for counter in counters]
 
 
-def test_a_value_has_no_more_ttl_versions_than_clients_requested() -> None:
+def test_a_value_that_was_rewritten_more_often_than_its_client_sent_it_is_reported() -> None:
     once = [write(b"one", acked={A: 1})]
     assert check_no_value_rewritten(once, observer_of(FIRST, AGAIN)) == [], "a put may have a second round"
     assert check_no_value_rewritten(once, observer_of(*later(1, 2, 3))) == [], "with numbers of its own"

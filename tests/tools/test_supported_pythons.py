@@ -27,7 +27,7 @@ esac
 
 
 def make(folder: Path, pythons: dict[str, int], *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run make with only these Pythons on the PATH. They write any work that they are given to `calls`, and fail."""
+    """Run make with only these Pythons on the PATH. Each is a fake that logs real commands to `calls`, and fails."""
     shutil.copytree(ROOT / "requirements", folder / "requirements")
     for name in ("Makefile", "pyproject.toml"):
         shutil.copy(ROOT / name, folder)
@@ -44,13 +44,15 @@ def make(folder: Path, pythons: dict[str, int], *arguments: str) -> subprocess.C
     )
 
 
-def test_the_classifiers_name_the_required_versions() -> None:
+def test_the_package_classifiers_list_the_supported_python_versions() -> None:
     assert re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text()) == list(map(str, MINORS))
 
 
 @pytest.mark.parametrize("target", ["run", "test"])
 @pytest.mark.parametrize("pythons", [{}, *({"python3": minor} for minor in UNSUPPORTED)], ids=str)
-def test_make_names_the_versions_if_it_finds_none(tmp_path: Path, target: str, pythons: dict[str, int]) -> None:
+def test_make_lists_the_supported_versions_if_it_finds_no_supported_python(
+    tmp_path: Path, target: str, pythons: dict[str, int]
+) -> None:
     done = make(tmp_path, pythons, target)
     assert done.returncode and RANGE in done.stderr
     assert not (tmp_path / "calls").exists()

@@ -79,7 +79,7 @@ def test_an_answer_is_wrong_only_if_it_is_wrong_for_every_candidate_write() -> N
         assert history.reads[0].siblings == [left]
 
 
-def test_a_value_that_no_client_wrote_keeps_its_position() -> None:
+def test_a_value_that_no_client_wrote_stays_in_the_history_with_a_placeholder_dot() -> None:
     history = make_history(OneKey(), [], [answer({A: 1}, (b"forged", 5))], Observer())  # type: ignore[arg-type]
     assert history.reads[0].siblings == [Sibling(*NEVER_STORED, 5 << 16, b"forged")]
 
@@ -98,7 +98,7 @@ def test_the_rebuilt_store_holds_the_recorded_writes() -> None:
         assert [violation.check for violation in check_store(1, held, stored)] == ["store"]
 
 
-def test_a_clock_follows_its_offset_file_when_enabled(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_clock_rereads_its_offset_file_on_sigusr1(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "clock"
     clock = OffsetClock(path)
     assert abs(clock.wall_ms() - SystemClock().wall_ms()) < 1_000_000

@@ -16,7 +16,7 @@ class Node:
 
 
 def repair(monkeypatch: pytest.MonkeyPatch, *peers: dict[str, str]) -> int:
-    """Each pass moves one record, and ends with the next of these states of its peer."""
+    """Run a repair against a fake node. Each pass moves one record, and reports the next state from `peers`."""
     left = list(peers)
 
     async def one_pass(*_: object) -> dict[str, Any]:
@@ -28,12 +28,14 @@ def repair(monkeypatch: pytest.MonkeyPatch, *peers: dict[str, str]) -> int:
     return asyncio.run(healing.repair(Node(), ""))
 
 
-def test_the_healing_step_compares_a_peer_that_reconnects(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_final_repair_is_retried_until_a_disconnected_peer_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
     lost = {"state": "given up", "reason": "the connection was lost"}
     assert repair(monkeypatch, lost, {"state": "unreachable"}, {"state": "done"}) == 3
 
 
-def test_a_peer_that_stays_away_or_another_failure_ends_the_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_final_repair_fails_if_a_peer_stays_unreachable_or_the_node_is_fenced(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with pytest.raises(TrialError, match="not complete"):
         repair(monkeypatch, {"state": "given up", "reason": "this node is fenced"})
     monkeypatch.setattr(healing, "RECONNECT_LIMIT_S", -1)

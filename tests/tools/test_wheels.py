@@ -45,7 +45,7 @@ class Checkout:
         return wheel, built.stdout
 
     def compile(self) -> str:
-        """Put a build of the present sources into place; returns its name in a wheel."""
+        """Install a compiled build of the current sources, and return its path within a wheel."""
         return str(self.package.build().relative_to(self.path / "src"))
 
 
@@ -96,7 +96,7 @@ def test_a_source_distribution_can_build_a_wheel(checkout: Checkout, tmp_path_fa
     assert HEADER in ZipFile(wheel).namelist(), "every start reads it, to find the build of its sources"
 
 
-def test_required_modules_that_cannot_be_compiled_are_an_error(checkout: Checkout) -> None:
+def test_the_build_fails_if_compilation_is_required_and_there_is_no_compiler(checkout: Checkout) -> None:
     required = checkout.run(BUILD, QUORATE_COMPILE="1", CC=NO_COMPILER)
     assert required.returncode != 0 and "could not be compiled" in required.stderr
 

@@ -4,11 +4,11 @@ In a *closed loop*, each worker waits for an answer before it sends its next req
 throughput. It hides stalls: while the cluster does not answer, no requests are sent that could be slow.
 
 In an *open loop*, operations are due on a fixed schedule, however long the earlier ones take. Latency counts from when
-an operation was due, also if it was the load generator that was late (no coordinated omission). Operations beyond
+an operation was due, even if the load generator itself was late (no coordinated omission). Operations beyond
 `IN_FLIGHT_MAX` are not sent, and fail as `NotSent`.
 
-The open loop starts what is due every `TICK_S`, so it adds up to one tick to each latency. The timers of the event loop
-are no finer: a shorter wait would keep a processor busy that nodes on the same machine could use.
+Every `TICK_S`, the open loop starts the operations that are due, so it adds up to one tick to each latency. The timers
+of the event loop are no finer: a shorter wait would keep a processor busy that nodes on the same machine could use.
 
 Rejected: random (Poisson) arrivals. They are more realistic, but make short runs harder to compare.
 """
@@ -61,7 +61,7 @@ async def closed_loop(
 async def open_loop(
     next_operation: Callable[[], Operation], rate: float, seconds: float, to: PhaseRecorder, stopped: Callable[[], bool]
 ) -> None:
-    """Start `rate` operations per second for `seconds`, or until `stopped()`, and wait for the last."""
+    """Start `rate` operations per second for `seconds`, or until `stopped()`, and wait for them to finish."""
     began = time.perf_counter()
     running: set[asyncio.Task[None]] = set()
 

@@ -2,8 +2,8 @@
 
 Each value begins with a number that rises with each put of its key. A key has one writer at a time, so a get that
 returns a lower number than the last acknowledged one has missed a write. After the last phase, every key is read once
-more. Puts pass the context of what their writer has seen, so a put with an unknown outcome that arrives late cannot
-replace a later one.
+more. Each put passes the latest context that its writer has seen, so a put with an unknown outcome that arrives late
+cannot replace a later one.
 """
 
 from __future__ import annotations

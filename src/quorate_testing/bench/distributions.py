@@ -19,14 +19,14 @@ ZETA: Final = 26.46902820178302
 
 
 def uniform(keys: int, rng: Random) -> Iterator[int]:
-    """Any of 0 to `keys` - 1, with equal probability."""
+    """Yield key numbers from 0 to `keys` - 1, each with equal probability."""
     draw = rng.random
     while True:
         yield int(draw() * keys)
 
 
 def zipfian(keys: int, rng: Random, ranks: int = RANKS, zeta: float = ZETA) -> Iterator[int]:
-    """Any of 0 to `keys` - 1: zipfian ranks, hashed onto the keys."""
+    """Yield key numbers from 0 to `keys` - 1, by drawing zipfian ranks and hashing them onto the keys."""
     draw = rng.random
     alpha, half = 1 / (1 - THETA), 1 + 0.5**THETA
     eta = (1 - (2 / ranks) ** (1 - THETA)) / (1 - half / zeta)
@@ -38,7 +38,7 @@ def zipfian(keys: int, rng: Random, ranks: int = RANKS, zeta: float = ZETA) -> I
 
 
 def latest(keys: Sized, rng: Random) -> Iterator[int]:
-    """A position in `keys`, which may grow. Ranks are zipfian by age, so the last key is the most popular."""
+    """Yield positions in `keys`, which may grow. Ranks are zipfian by age, so the last key is the most popular."""
     alpha, half = 1 / (1 - THETA), 1 + 0.5**THETA
     ranks, zeta, eta = 0, 0.0, 1.0
     while True:

@@ -1,4 +1,4 @@
-"""Latency counts as text, in the compressed V2 encoding of HdrHistogram, which its libraries read in every language.
+"""Encodes latency histograms as text, in HdrHistogram's compressed V2 format, which all its libraries can read.
 
 Values are microseconds with three significant digits. The counts of the buckets are ZigZag LEB128 numbers, and a
 negative number stands for that many empty buckets.
@@ -42,7 +42,7 @@ def encode(latencies_us: Mapping[int, int]) -> str:
 
 
 def decode(text: str) -> Counter[int]:
-    """The counts by the highest latency of each bucket. Raises `ValueError` if `text` is not such a histogram."""
+    """Return each bucket's count, keyed by its highest latency. Raises `ValueError` for an invalid `text`."""
     counts = Counter[int]()
     if not text:
         return counts

@@ -1,4 +1,4 @@
-"""Puts, gets, or a mix of both over a fixed set of keys.
+"""A benchmark load of puts, gets, or a mix of both, over a fixed set of keys.
 
 Every key is written once before anything is measured, so each get finds a value. Puts have no context: they replace
 the previous value, whoever wrote it.
@@ -46,14 +46,14 @@ class Load(msgspec.Struct, frozen=True):
     rate: float | None = None
     """Operations per second of an open loop. None: a closed loop with `concurrency` workers."""
     windows: float | None = None
-    """Length of each window in seconds."""
+    """Length in seconds of each time window that is reported separately. None: the phase is one window."""
     reads: float = 50.0
     """Percentage of gets in the phase "mixed"."""
     distribution: Literal["uniform", "zipfian"] = "uniform"
     ycsb: bool = False
     """True if the phases are YCSB workloads."""
     fields: int = 0
-    """With `ycsb`, a value is a record of this many fields. 0: it is one piece of `value_bytes`."""
+    """With `ycsb`, the number of fields in each value. 0: a value is `value_bytes` unstructured bytes."""
     field_bytes: int = 100
     process: int = 0
     """This process's index, from 0. `concurrency` and `rate` are for this process; `keys` is the total for all
@@ -124,7 +124,7 @@ class Bench:
         return recorded
 
     async def measure(self, phase: str) -> PhaseRecorder | None:
-        """Run a phase, such as "put", "get" or "mixed", after its warm-up. None if the load was stopped before."""
+        """Run a phase, such as "put", "get" or "mixed", after its warm-up. Returns None if the load was stopped."""
         if self._load.warm_up and not self._stopped:
             await self._run(phase, self._load.warm_up)
         return None if self._stopped else await self._run(phase, self._load.seconds)

@@ -36,7 +36,7 @@ def plot(runs: dict[str, Results], path: Path) -> None:
     except ImportError:
         raise CallerError("plots need matplotlib. Install it with: pip install matplotlib") from None
     timed = [(title, phase) for title, phase in curves if phase.windows and phase.recorded.window_s > 0]
-    # Without random names and a date, equal runs give equal files.
+    # Keep random ids and the date out of the SVG, so that equal runs give identical files.
     with matplotlib.rc_context({"svg.hashsalt": "quorate", "svg.fonttype": "none"}):
         figure = figures.Figure(figsize=(8, 8 if timed else 4.2), layout="constrained")
         _draw_latencies(figure.add_subplot(2 if timed else 1, 1, 1), curves)

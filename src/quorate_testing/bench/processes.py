@@ -1,7 +1,7 @@
 """Runs a load in this process, or divides it among several: one Python process uses only one core.
 
-The processes connect on their own. Each phase starts when all of them have completed the previous one,
-and their results are added up. They stop on Ctrl-C, on SIGTERM, and when the first process is gone.
+The processes connect on their own. Each phase starts when all of them have completed the previous one, and their
+results are added up. They stop on Ctrl-C, on SIGTERM, and when their parent process exits.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ProcessLost(QuorateError):
 
 
 def bucket_properties(cluster: Cluster, conflicts: str | None) -> dict[str, Any]:
-    """The properties of the bucket, after `conflicts` was set if it is given."""
+    """Set the bucket's `conflicts` if it is given, and return the bucket's properties."""
 
     async def ask() -> dict[str, Any]:
         async with connect(cluster.node, cluster.password, cluster.timeout_ms, ssl=cluster.tls) as client:
@@ -139,8 +139,8 @@ def _lost_error() -> ProcessLost:
 
 
 def serve(other_end: Connection, pipe: Connection, cluster: Cluster, load: Load, checked: bool) -> None:
-    """Run the phases that the pipe names, until it is closed."""
-    other_end.close()  # Otherwise the pipe stays open when the first process closes it.
+    """Run each phase whose name arrives on the pipe, until the pipe is closed."""
+    other_end.close()  # Otherwise the pipe stays open when the parent closes its end.
     with suppress(ProcessLost, KeyboardInterrupt):
         try:
             uvloop.run(_run_phases(cluster, load, checked, iter(partial(receive, pipe), None), partial(send, pipe)))

@@ -3,8 +3,8 @@
 Operations are counted in the window in which they were *due*, which is where their latency starts. So an operation that
 hangs shows in the window in which its user was waiting. Without windows, the whole phase is one window.
 
-Latencies are counted by microsecond; from a tenth of a second, by a tenth of a millisecond. Counts of several processes
-can be added up without loss. Failed operations have no latency, and are counted by the class of their error.
+Latencies have a resolution of 1 µs, or of 100 µs from 100 ms upwards. Counts of several processes can be added up
+without loss. Failed operations have no latency, and are counted by the class of their error.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ class Tally(msgspec.Struct):
     """Outcomes of the operations of one kind in one window."""
 
     latencies_us: defaultdict[int, int] = msgspec.field(default_factory=lambda: defaultdict(int))
-    """How many operations took how long. A `Counter` would cost each operation half a microsecond more."""
+    """The number of operations for each latency. A `Counter` would cost each operation half a microsecond more."""
     errors: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 _Entry = tuple[tuple[int, str], Tally]
-"""((window, kind of operation), outcomes)"""
+"""The outcomes of one kind of operation in one window, as ((window, kind), outcomes)."""
 
 
 class PhaseRecorder:

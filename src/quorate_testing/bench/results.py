@@ -39,7 +39,7 @@ class Figures(msgspec.Struct):
     success: float | None = None
 
     def __post_init__(self) -> None:
-        if self.success is None:  # The first release stored it only for a whole phase.
+        if self.success is None:  # The first release stored `success` only for a whole phase.
             failed = sum(self.errors.values())
             self.success = round(self.count / (self.count + failed), 6) if failed > 0 and self.count >= 0 else 1.0
 
@@ -162,7 +162,8 @@ def differences(first: Results, second: Results) -> dict[str, Any]:
 
 
 def ratios(first: Results, second: Results) -> Iterator[dict[str, Any]]:
-    """A row for each phase that both runs have, and for each kind of operation if the phase has several."""
+    """Yield a row of ratios for each phase that both runs have, and for each kind of operation if the phase has
+    several."""
     others = second.reports()
     for phase, ours in first.reports().items():
         if (theirs := others.get(phase)) is None:

@@ -1,8 +1,9 @@
 """The core workloads of YCSB, the Yahoo! Cloud Serving Benchmark.
 
-The load phase inserts all keys, and is measured too. A value is a msgpack map of fields, or one piece. An update writes
-a whole new value without reading (YCSB's `writeallfields`). Read-modify-write replaces one field of what it has read.
-Updates of one key do not wait for each other: the load generator would measure its own queue for the hottest key.
+The load phase inserts all keys, and is measured too. A value is a msgpack map of fields, or unstructured bytes. An
+update writes a whole new value without reading (YCSB's `writeallfields`). Read-modify-write replaces one field of what
+it has read. Updates of one key do not wait for each other: the load generator would measure its own queue for the
+hottest key.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from quorate_testing.bench.recorded import PhaseRecorder
 
 
 class Workload(NamedTuple):
-    """Reads make up `reads` of the operations, and the others are of the kind `write`."""
+    """A YCSB workload. `reads` is its share of reads, and `write` names the kind of all its other operations."""
 
     reads: float
     write: str
@@ -57,7 +58,7 @@ class NotApplicable(msgspec.Struct):
 
 
 class WrongRecord(QuorateError):
-    """A key holds a value with another layout than this run writes."""
+    """A stored value does not have the fields that this run writes."""
 
 
 def key_name(number: int) -> bytes:

@@ -32,7 +32,7 @@ YCSB_OPTIONS = ("phases", "fields", "field_bytes", "conflicts")
 YCSB_BUCKET = "ycsb"
 FIELD_OVERHEAD_BYTES = 16
 OUTPUT_WINDOW_S = 1.0
-"""A result file has windows even without --windows, for `quorate bench plot`."""
+"""The window length in a result file if --windows is not given. `quorate bench plot` needs windows."""
 TITLES = f"{'':14}{'ops/s':>10}{'p50 ms':>10}{'p99 ms':>10}{'p99.9 ms':>10}"
 
 
@@ -205,7 +205,7 @@ def _refuse_contradictions(options: dict[str, Any], given: set[str], is_ycsb: bo
 
 
 def _options_for_result_file(options: dict[str, Any], given: set[str]) -> dict[str, Any]:
-    """The options with null where files of the first release have it, so that equal runs compare as equal."""
+    """Set unused options to null, as the first release did, so that old and new result files can be compared."""
     unused = {"phases", "reads", "distribution"} - given | ({"concurrency"} if options["rate"] else set())
     return options | dict.fromkeys(unused)
 

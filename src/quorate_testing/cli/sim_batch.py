@@ -29,7 +29,7 @@ from quorate_testing.sim.runner.coverage import EXPECTED_STATES, LONG_BATCH_RUNS
 from quorate_testing.sim.runner.summary import Count, Summary, versions
 
 SEEDS_SHOWN = 10
-"""The summary lists at most this many idle seeds."""
+"""The summary lists at most this many idle seeds, whose runs did too little to prove anything."""
 
 CheckedRuns = Iterator[tuple[Outcome, Difference | None]]
 

@@ -108,7 +108,7 @@ class FuzzCluster:
         return found
 
     def advance(self, milliseconds: float) -> None:
-        """Let time pass. An exception that comes out of a callback ends only that callback, as in production."""
+        """Let time pass. An exception in a callback ends only that callback, as in production."""
         end_us = self.loop.now_us + int(milliseconds * 1000)
         while True:
             try:

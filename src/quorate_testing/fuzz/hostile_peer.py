@@ -38,7 +38,7 @@ RESET_SHARE: Final = 0.02
 CONTEXT_MESSAGES: Final = 6
 
 IMPERSONATED: Final = frozenset({"a record's digest does not match its bytes"})
-"""Errors that a node reports when it gets the reply to a read that the fuzzer sent with its request id."""
+"""Expected errors. They occur when the fuzzer sends a read with a node's request id, and that node gets the reply."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _plain: Final = msgspec.msgpack.Decoder().decode

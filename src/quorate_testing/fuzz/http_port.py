@@ -155,7 +155,7 @@ class HttpPort:
             return self._rng.token_bytes(1 + self._rng.below(80))
         route = self._rng.choice(ROUTES)
         if "staleness" in route.path and self._rng.chance(0.95):
-            route = ROUTES[0]  # Each reply costs milliseconds.
+            route = ROUTES[0]  # Staleness estimates are slow, so usually pick another route.
         segments = [self._rng.choice(SEGMENTS) if "{" in part else part.encode() for part in route.path.split("/")]
         target = b"/".join(segments)
         if self._rng.chance(0.4):

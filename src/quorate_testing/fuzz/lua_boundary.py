@@ -1,6 +1,6 @@
 """Scripts that fill Lua's memory and stack, and call its libraries with extreme arguments.
 
-Most run in states with little memory, so that allocations fail in many places. A fault of Lua ends the process.
+Most run in Lua states with little memory, so that allocations fail in many places. A crash in Lua ends the process.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class LuaBoundary:
         self._caps = Caps(faults, Process(VirtualLoop()), ITERATION_MS, GROWTH_MIB)
         self._sandbox = LuaSandbox()
         self._compiled_scripts: list[object] = []
-        """Compiled scripts stay in the state, as in a node's cache."""
+        """Keeps compiled scripts alive in Lua's memory, as a node's script cache does."""
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:

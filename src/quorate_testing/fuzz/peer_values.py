@@ -29,7 +29,7 @@ for old copies, which takes minutes. So the fuzzer sends only invalid or empty v
 
 
 class PeerValues:
-    """`of_NAME()` gives a value for a field of this name, in a message from `source` to `victim`."""
+    """Generates values for messages from `source` to `victim`. The method `of_NAME` serves the field NAME."""
 
     def __init__(self, world: FuzzCluster, rng: SeededRng) -> None:
         self.world = world
@@ -192,7 +192,7 @@ class PeerValues:
         try:
             document = _plain(value.body)
         except ValueError:
-            return value.body  # The cluster has decided a ring with an error in a part that nodes ignore.
+            return value.body  # The current ring is already corrupt, in a part that nodes ignore.
         ring = document["ring"]
         ring[self.rng.choice(["version", "owners", "members", "cluster_id", "last_number", "departed"])] = (
             self.rng.choice([0, -1, [], [9], "x", None, 2**63])

@@ -170,7 +170,7 @@ class RespPort:
         words = [self._rng.choice(WORDS) for _ in range(self._rng.choice([0, 1, 1, 2, 2, 3, 4, 5, 9]))]
         name = self._rng.choice(self._names)
         if b"STALENESS" in name and self._rng.chance(0.95):
-            name = b"PING"  # Each answer takes milliseconds.
+            name = b"PING"  # Staleness estimates are slow, so usually send a cheap command instead.
         return command([name, *words])
 
     def _expect_service(self) -> None:

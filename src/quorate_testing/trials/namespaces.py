@@ -85,7 +85,7 @@ class Namespaces:
         if self._switch is not None:
             self._switch.close()
         for number in self._numbers:
-            # Closing sockets can keep a deleted namespace and its devices for minutes. The next network needs the name.
+            # Delete the link first, to free its name: lingering sockets can keep a deleted namespace alive for minutes.
             with suppress(CommandFailed):
                 command("ip", "link", "del", self._outer_end(number))
             with suppress(CommandFailed):

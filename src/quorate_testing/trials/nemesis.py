@@ -2,7 +2,7 @@
 trial's seed. It undoes its fault before it returns, and `healing.py` restarts any node that is down.
 
     kill       kill -9 of one node or two at once, again and again, also while they start
-    pause      SIGSTOP of one node or two for a moment or for seconds: connections stay, nobody answers
+    pause      SIGSTOP of one node or two for a moment or for seconds: connections stay open, but get no reply
     slow       one node runs for only a fifth of the time
     reboot     two nodes are killed, and start as after a reboot; the second may stay off for long
     lost-host  a host with two workers is cut off, takes writes, and loses power; the others must carry on

@@ -2,7 +2,7 @@
 
     python -m quorate_testing.trials.node --name n1 --data DIR --cluster FILE --record DIR --clock FILE
 
-It dies with the process that started it, also while it is stopped and cannot notice that its stdin has ended.
+It dies with the process that started it, even while it is paused and cannot notice that its stdin has ended.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class Incarnation(msgspec.Struct):
     torn: bool
     """True if the file ends within an entry, as it may after a kill."""
     verdict: tuple[int, bool] | None = None
-    """(number of an earlier incarnation, was its last change stored)"""
+    """(number of an earlier process, whether its last batch was stored), as this process found at startup."""
 
 
 class RecordingEngine:

@@ -179,7 +179,7 @@ class RegionalNetwork(Namespaces):
 def _forward_frames(
     other_end: Connection, pipe: Connection, wires: list[str], delays: dict[tuple[int, int], float]
 ) -> None:
-    """Carry frames between regions until the first process has ended."""
+    """Carry frames between regions until the parent process exits."""
     other_end.close()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with suppress(EOFError):

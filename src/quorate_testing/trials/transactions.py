@@ -204,7 +204,7 @@ class TransactionTrial:
 
     async def _restore_all(self) -> None:
         for number, (path, began_us) in enumerate(self._backups[1:]):
-            for bucket in BUCKETS:  # Each restore has only part of the transactions that span buckets.
+            for bucket in BUCKETS:  # Restoring one bucket splits the transactions that span both.
                 target = f"{bucket}{number}"
                 await self._restore(path, "--bucket", bucket, "--as", target, "--accept-partial-transactions")
             await self._audit_backup(began_us, str(number))

@@ -172,7 +172,7 @@ def _consistent_candidate(
     writes: Mapping[bytes, Sequence[WriteEntry]],
     observer: Observer,
 ) -> Sibling:
-    """Return a candidate that makes the reply correct, if there is one."""
+    """Return a candidate sibling with which the reply passes the checks, or else the last candidate."""
     for candidate in candidates[:-1]:
         alone = ReadEntry(
             read.storage_key, read.r, read.invoked_us, read.completed_us, read.clock, [candidate], wall_ms=read.wall_ms

@@ -4,13 +4,14 @@
    before the connection's next one is sent.
 2. The leader runs a prefix of each connection's programs, and only on keys of the batch key's group.
 3. The writes and their completion record form one entry. Every reply waits until the entries before it are decided.
-4. A repeat or inquiry leaves a completion record even if it writes nothing. That fences off earlier attempts.
+4. A retry, or an inquiry about the outcome, leaves a completion record even if it writes nothing. That fences off
+   earlier attempts.
 5. A batch key keeps the record of its latest batch, and refuses older batches. The record moves with the key.
 6. A blocking pop that finds nothing may wait at the leader. It then starts again with the look-up of its record.
 7. The sender announces a program's events when it gets the result, and requeues an element whose client has left.
 
-A request stays in the network for any time, so a lost one is one that has not arrived yet. The sender accepts only the
-reply to its latest attempt, so a lost or late reply is a timeout that comes first.
+A request may be delayed indefinitely, which also models its loss. The sender accepts only the reply to its latest
+attempt, so an early timeout models a lost or late reply.
 """
 
 from __future__ import annotations
@@ -39,16 +40,16 @@ Programs = tuple[Program, ...]
 Outcome = Program | str
 """The element that a program has pushed or popped, or else `EMPTY`, `DECLINED` or `NEXT_BATCH`."""
 Reply = tuple[tuple[Program, Outcome], ...]
-"""It omits the programs that follow a declined or postponed one."""
+"""Each program of a batch with its outcome. Programs after a declined or postponed one are omitted."""
 Stop = tuple[Program, str] | None
-"""The program at which a leader stops for reasons of its own, such as a lock or a size limit, and its outcome."""
+"""The program at which a leader stops a batch early, as for a lock or a size limit, and that program's outcome."""
 
 
 class Request(NamedTuple):
     """One attempt to run a batch, or to find out whether it has run."""
 
     batch_key: str
-    """The name of the list whose group it always shares, followed by the sender's slot."""
+    """The key of the batch's completion record: the name of a list in the same group, plus the sender's slot."""
     number: int
     sequences: tuple[Programs, ...]
     attempt: int = 0
@@ -66,13 +67,13 @@ class Entry(NamedTuple):
     writes: tuple[tuple[str, Programs | Completion], ...]
     effects: Programs = ()
     answer: tuple[Request, Reply] | None = None
-    """Sent when the entry is decided."""
+    """The request, and the reply that the leader sends when this entry is decided."""
 
 
 class State(NamedTuple):
     faults_left: int
     is_split: bool
-    """False while all keys are in one group. A plan gives each list its own."""
+    """False while all keys are in one group. True once a plan has given each list its own group."""
     # The sender
     unsent: frozenset[Program]
     last_number: int = 0
@@ -98,7 +99,7 @@ class State(NamedTuple):
         return [entry for entry in self.undecided if entry.group == group]
 
     def latest(self) -> dict[str, Any]:
-        """The values that leaders work on, decided or not."""
+        """Return the latest value of each key as its leader sees it, including undecided writes."""
         return dict([*self.decided, *(write for entry in self.undecided for write in entry.writes)])
 
     def after_fault(self) -> State:
@@ -128,14 +129,14 @@ def with_added(history: Programs, programs: Iterable[Program]) -> Programs:
 
 class Protocol:
     def steps(self) -> list[Step]:
-        """A step may overdraw `faults_left`. The search drops such states."""
+        """Return all steps. A step may make `faults_left` negative, and the search drops such states."""
         sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
         return [*sender, self.arrive, self.resume_pop, self.drop_pop, self.decide, self.take_over, self.split]
 
     # --- the sender ---
 
     def send(self, state: State) -> Iterator[State]:
-        """Send the next programs of any connections that are ready, if they are for one group."""
+        """Send a batch with the next programs of any ready connections. All its keys must be in one group."""
         ready = {one.connection for one in state.unsent} - state.closed - self.busy_connections(state)
         slot = next(slot for slot in map(str, count()) if all(one.batch_key[1:] != slot for one in state.unanswered))
         for choice in product(*[[(), *self.prefixes(state, connection)] for connection in sorted(ready)]):
@@ -163,7 +164,7 @@ class Protocol:
         return [(first, *others[:length]) for length in range(len(others) + 1)]
 
     def time_out(self, state: State) -> Iterator[State]:
-        """Repeat a batch, or ask for its outcome. That counts as a fault only if a reply could still come."""
+        """On a timeout, retry a batch or ask for its outcome. This uses up a fault only if a reply could still come."""
         answers = {entry.answer[0] for entry in state.undecided if entry.answer}
         for request in sorted(state.unanswered):
             after = state.after_fault() if request in state.in_flight | state.held | answers else state
@@ -224,12 +225,12 @@ class Protocol:
             yield from self.serve(state._replace(in_flight=state.in_flight - {request}), request, may_hold=True)
 
     def resume_pop(self, state: State) -> Iterator[State]:
-        """Run a held pop again, because its list was written or its time is up."""
+        """Run a waiting pop again, because its list was written or its time is up."""
         for request in sorted(state.held):
             yield from self.serve(state._replace(held=state.held - {request}), request, may_hold=False)
 
     def drop_pop(self, state: State) -> Iterator[State]:
-        """Refuse a held pop, because the connection to its sender was interrupted."""
+        """Refuse a waiting pop, because the connection to its sender was interrupted."""
         for request in sorted(state.held):
             yield self.on_reply(state.after_fault()._replace(held=state.held - {request}), request, refusal(request))
 
@@ -280,7 +281,7 @@ class Protocol:
         return outcome != EMPTY
 
     def conclude(self, state: State, request: Request, written: dict[str, Programs], reply: Reply | None) -> State:
-        """Append a batch's entry. Without a `reply`, the batch has not run."""
+        """Append a batch's entry to the log. A `reply` of None records that the batch did not run."""
         writes: dict[str, Programs | Completion] = dict(written)
         if self.needs_record(request, bool(written)):
             writes[request.batch_key] = Completion(request.number, request.attempt, reply)
@@ -314,12 +315,13 @@ class Protocol:
             yield from self.end_term(state, group)
 
     def split(self, state: State) -> Iterator[State]:
-        """Carry out a plan. The new groups serve only after the former one has drained."""
+        """Split the group, as a plan does. The new groups serve only once the old one has no undecided entries."""
         if not state.is_split:
             yield from (after._replace(is_split=True) for after in self.end_term(state, ""))
 
     def end_term(self, state: State, group: str) -> Iterator[State]:
-        """The next leader keeps any prefix of the undecided entries, without their replies, and gets the held pops."""
+        """Change the group's leader. The new one keeps any prefix of the undecided entries, but sends no replies for
+        them. The waiting pops are sent to it again."""
         if not state.faults_left:
             return
         pops = {request for request in state.held if state.group_of(request.batch_key) == group}
@@ -331,5 +333,5 @@ class Protocol:
 
 
 def refusal(request: Request) -> Reply:
-    """The sender treats a batch that has not run as if the first program of each sequence had been declined."""
+    """Return the reply for a batch that did not run: the first program of each sequence counts as declined."""
     return tuple((sequence[0], DECLINED) for sequence in request.sequences)

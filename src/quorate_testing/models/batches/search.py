@@ -26,7 +26,7 @@ class Scenario(NamedTuple):
 
 
 def search(scenario: Scenario, protocol: Protocol) -> Counter[str]:
-    """Count the states by the step that first reached them. Raises `Violation` with a shortest run that shows it."""
+    """Check all reachable states, and count how many each step found. Raises `Violation` with a shortest bad run."""
     first = State(scenario.faults, scenario.is_split, scenario.programs())
     pushes = {program for program in first.unsent if program.action == PUSH}
     runs: dict[State, tuple[str, ...]] = {first: ("start",)}
@@ -45,7 +45,7 @@ def search(scenario: Scenario, protocol: Protocol) -> Counter[str]:
 
 
 def find_problem(state: State, pushes: set[Program]) -> str | None:
-    """Return the promise that `state` breaks. Losses are checked only when the sender has nothing under way."""
+    """Return the guarantee that `state` violates, or None. Losses are checked only when the sender is idle."""
     effects = set(state.effects)
     stored = [element for key, value in state.decided if len(key) == 1 for element in value]
     elements = (*stored, *state.delivered, *state.to_requeue)

@@ -1,4 +1,4 @@
-"""Planted bugs: each class is a node that ignores one rule of `protocol`. The numbers are those of its invariants."""
+"""Planted bugs: each class is a node that breaks an invariant of `protocol`, whose number begins its docstring."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from quorate_testing.models.groups.protocol import (
 
 
 class BreaksPromises(Node):
-    """1. Accepts a tail of a term below the one that it has promised."""
+    """1. Accepts a tail from an old term, although it has promised a higher term."""
 
     def may_accept(self, group: Group, term: Term) -> bool:
         return term >= self.replica(group).tail.term
 
 
 class AdoptsLongestTail(Node):
-    """1. Prefers a longer tail to one of a higher term."""
+    """1. In a takeover, adopts the longest tail instead of the tail with the highest term."""
 
     def latest(self, tails: Iterable[Tail]) -> Tail:
         return max(tails, key=lambda tail: (tail.end, tail.term, tail.floor))
@@ -45,7 +45,7 @@ class ReadsWithoutRound(Node):
 
 
 class RepeatsWithoutSync(Node):
-    """2. Answers the repeat of a synced write before a sync, because the repeat wrote nothing."""
+    """2. Answers the retry of a synced write without waiting for a sync, because the retry itself wrote nothing."""
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
         is_repeat = any(one.reply.request == reply.request for one in lead.waiting)
@@ -78,21 +78,21 @@ class ReportsUnsyncedCheckpoint(Node):
 
 
 class IgnoresGaps(Node):
-    """5. Stays complete although it has skipped entries."""
+    """5. Treats its storage as complete although it has skipped log entries."""
 
     def is_complete(self, group: Group) -> bool:
         return self.replica(group).compared > self.forgot
 
 
 class ComparesAcrossGap(Node):
-    """5. Counts exchanges from before it skipped entries."""
+    """5. After skipping log entries, still counts its earlier comparisons with peers as making it complete."""
 
     def skip(self, group: Group, floor: int) -> None:
         self.store(group, self.replica(group)._replace(applied=floor, has_gap=True))
 
 
 class TrustsLostTail(Node):
-    """6. Counts in a takeover although it may have lost its tail."""
+    """6. Counts towards a takeover's majority although it may have lost its tail."""
 
     def remembers(self, group: Group) -> bool:
         return True
@@ -106,21 +106,21 @@ class TrustsLostRecords(Node):
 
 
 class TakesWipeForReboot(Node):
-    """6. Stops waiting for the other replicas although it has lost synced writes."""
+    """6. Treats a wiped disk like a reboot: trusts its storage again once it stops waiting for absent replicas."""
 
     def last_distrusted_version(self) -> int:
         return self.forgot if self.waits_for_all else 0
 
 
 class VotesUnderSameRing(Node):
-    """6. Votes again before the ring has a new version."""
+    """6. After a restart that may have lost its promises, votes again without waiting for a new ring version."""
 
     def takes_part(self, version: int) -> bool:
         return self.ring.upgraded > 0 and version == self.ring.version
 
 
 class ServesFormerGroup(Node):
-    """7. Runs requests in a former group that it leads."""
+    """7. Keeps running requests in a group that a plan has replaced."""
 
     def group_of(self, key: int) -> Group:
         led = [group for group in self.ring.former if key in group.keys and self.leadership(group)]
@@ -128,7 +128,7 @@ class ServesFormerGroup(Node):
 
 
 class ServesBeforeClosing(Node):
-    """7. Serves a new group while a predecessor still has entries."""
+    """7. Serves a new group while a group that it replaces still has log entries."""
 
     def adopt(self, ring: Ring) -> None:
         super().adopt(ring)
@@ -143,7 +143,7 @@ class ClosesEmptyTailEarly(Node):
 
 
 class ComparesAcrossRings(Node):
-    """7. Counts exchanges from before the plan ended, and so needs none with the former replicas."""
+    """7. Continues a comparison after the plan has ended, and so can finish it without any former replica."""
 
     def adopt(self, ring: Ring) -> None:
         self.ring = ring
@@ -151,21 +151,21 @@ class ComparesAcrossRings(Node):
 
 
 class EndsPlanUnsynced(Node):
-    """7. Lets the plan end before it has synced the predecessors' records."""
+    """7. Lets the plan end before it has synced the records that it copied from the former groups."""
 
     def has_inherited(self, group: Group) -> bool:
         return self.replica(group).compared > 0
 
 
 class RunsRepeats(Node):
-    """8. Ignores completion records."""
+    """8. Ignores completion records, so a retry runs twice."""
 
     def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
         return super().run(request, {key: record._replace(completed={}) for key, record in records.items()})
 
 
 class RunsLateAttempts(Node):
-    """8. Runs a delayed attempt whose completion record a later write of its origin has replaced."""
+    """8. Runs a delayed attempt, after a later write from the same node has replaced its completion record."""
 
     def run(self, request: Request, records: Records) -> tuple[Records, Values | None]:
         first = records[request.keys[0]]
@@ -174,14 +174,15 @@ class RunsLateAttempts(Node):
 
 
 class ShowsOldProposals(Node):
-    """9. Shows a record from before the upgrade without rewriting it."""
+    """9. Returns a possibly undecided record from before the upgrade, without deciding it again."""
 
     def undecided_records(self, records: Records) -> Records:
         return {}
 
 
 class ComparesBeforeUpgrade(Node):
-    """9. Counts a comparison that ran while per-key proposers could still decide writes."""
+    """9. Treats its storage as complete after a comparison that ran while per-key consensus could still
+    decide writes."""
 
     def may_fetch(self, group: Group, peer: Node) -> bool:
         return not self.ring.upgraded or super().may_fetch(group, peer)

@@ -38,10 +38,10 @@ class _AnsweredRequest(NamedTuple):
 
 
 class ReplyChecker:
-    """Requests are atomic, run at most once, and fit one order on each key that agrees with real time.
+    """Checks that requests are atomic, run at most once, and are linearizable on each key.
 
-    A reply constrains all later replies, with one exception: it was not synced, and either every replica that
-    acknowledged it lost that write, or one did and has stopped waiting for the others.
+    Later replies must include the writes that a reply showed. An unsynced write is exempt if all replicas that
+    acknowledged it have lost it, or if one of them has lost it and has stopped waiting for the others.
     """
 
     def __init__(self) -> None:
@@ -50,17 +50,17 @@ class ReplyChecker:
         self._given_up: defaultdict[int, list[range]] = defaultdict(list)
 
     def on_given_up(self, node: int) -> None:
-        """Note that a node counts towards majorities without the writes that it has lost."""
+        """Record that a node has stopped waiting for its peers, and now votes without the writes that it lost."""
         self._given_up[node] = list(self._lost[node])
         self._answered_requests = [one for one in self._answered_requests if self._constrains_later_replies(one.reply)]
 
     def on_lost(self, node: int, writes: range) -> None:
-        """Note that a failure has undone these writes to a node's disk."""
+        """Record that a failure has undone these writes to a node's disk."""
         self._lost[node].append(writes)
         self._answered_requests = [one for one in self._answered_requests if self._constrains_later_replies(one.reply)]
 
     def on_reply(self, reply: Reply, newest_request: int) -> None:
-        """Check a message against the durable entries. Raises `Violation`."""
+        """Check a client's reply against all earlier replies. Raises `Violation`."""
         _check_whole(reply.request, reply.values)
         binds = self._constrains_later_replies(reply)
         for earlier in self._answered_requests:
@@ -102,7 +102,7 @@ class Invariants:
     def __init__(self) -> None:
         self._durable: defaultdict[Group, list[Records]] = defaultdict(list)
         self._latest: dict[Group, Tail] = {}
-        """The longest tail that the group's highest term has sent."""
+        """For each group, the longest tail that the leader with the highest term has sent."""
         self._closed: set[Group] = set()
 
     def on_message(self, message: Message) -> None:
@@ -122,9 +122,8 @@ class Invariants:
                 self._latest[group] = tail
 
     def on_durable(self, group: Group, tail: Tail, last: int) -> None:
-        """Copy the entries up to `last`, which a leader has declared durable. It may drop them before it announces
-        that.
-        """
+        """Copy the entries up to `last`, which a leader considers durable. The leader may drop them before any message
+        shows that."""
         durable = self._durable[group]
         if tail.floor <= len(durable) < last:
             durable += tail.entries[len(durable) - tail.floor : last - tail.floor]

@@ -11,8 +11,8 @@ Invariants:
 3. Replicas apply only entries that a majority has synced, so anti-entropy may copy single records.
 4. A majority has applied and synced every entry below a floor.
 5. A leader relies on its own storage only if that holds everything below its floor.
-6. A replica that may have lost writes counts towards no majority until it has recovered them. After a power
-   failure it has all that it synced, so it counts again once it has waited for the other replicas in vain.
+6. A replica that may have lost writes counts towards no majority until it has recovered them. After a power failure it
+   has all that it synced, so it counts again once its wait for the other replicas has timed out.
 7. A key belongs to one serving group at a time, which finds every record that the key's former group decided.
 8. A write runs at most once, however often it is forwarded.
 9. A record from per-key consensus is decided again before a client sees it.
@@ -52,7 +52,7 @@ class Group(NamedTuple):
         return len(self.replicas) // 2 + 1
 
     def majority_reached(self, values: Iterable[int]) -> int:
-        """The highest number that a majority has reached, given at most one for each replica; -1 if too few."""
+        """Return the highest value that a majority has reached, or -1. `values` has at most one per replica."""
         ranked = sorted(values, reverse=True)
         return ranked[self.majority - 1] if len(ranked) >= self.majority else -1
 
@@ -90,7 +90,7 @@ class Record(NamedTuple):
     """The term and number of the entry that wrote the record. A takeover does not change it."""
     value: Value = ()
     completed: Mapping[int, tuple[int, Values]] = {}
-    """Completion records: the number and the reply of each origin's last write that named this key first."""
+    """Completion records: the number and the reply of each origin's last write whose first key is this one."""
 
 
 Records = Mapping[int, Record]
@@ -115,7 +115,7 @@ class Replica(NamedTuple):
     applied: int = 0
     """The number of the last entry that this replica has applied or skipped."""
     compared: int = 0
-    """The ring version under which it last finished a comparison with the other replicas."""
+    """The ring version under which this replica last finished comparing its records with its peers'."""
     has_gap: bool = False
     """True if the replica has skipped entries since that comparison."""
 
@@ -151,7 +151,7 @@ class Accept(NamedTuple):
     tail: Tail
     """The whole tail. A real message omits the entries that the follower already has from this term."""
     serial: int
-    """Counts the leader's accepts in this term."""
+    """The sequence number of this message among the leader's accept messages in this term."""
     durable: int
     replies: tuple[Reply, ...]
 
@@ -219,7 +219,7 @@ class Node:
         """The synced state of the disk, and then its state after each later write."""
         self.writes = 0
         self.forgot = 0
-        """The node may have lost what it wrote under ring versions up to this one."""
+        """The node may have lost unsynced writes that it made under ring versions up to this one."""
         self.lost = 0
         """Like `forgot`, for synced writes: the disk was wiped or restored."""
         self.waits_for_all = True
@@ -229,7 +229,7 @@ class Node:
         """The last entry that a majority is known to have synced in one term. Every later term has it."""
         self.closed: set[Group] = set()
         self.comparing: dict[Group, dict[int, set[Group]]] = {}
-        """For each comparison in progress, the peers so far and their `intact_groups`."""
+        """For each comparison in progress, the peers that were compared so far, each with its `intact_groups`."""
 
     # --- storage and rings ---
 
@@ -256,19 +256,18 @@ class Node:
         del self.disks[:-1]
 
     def adopt(self, ring: Ring) -> None:
-        """Adopt a newer ring durably. This ends all terms, and all comparisons, because the new ring may require
-        fewer sources.
-        """
+        """Adopt a newer ring durably. End all leaderships, and restart all comparisons: under the new ring, a half-done
+        one could finish with too few peers."""
         self.ring = ring
         self.leading.clear()
         self.comparing.clear()
 
     def crash(self) -> None:
-        """Lose the process and its memory, but no write: the operating system has them all."""
+        """Simulate a process crash. Memory is lost, but all writes survive in the operating system."""
         self.leading, self.durable, self.closed, self.comparing = {}, {}, set(), {}
 
     def restart(self, disk: Disk, ring: Ring, is_intact: bool = True) -> None:
-        """Start after a power failure, or with an empty or restored disk, and abstain until `ring` has a successor."""
+        """Start after a power failure, or on an empty or restored disk. The node does not vote until the next ring."""
         self.crash()
         self.disks, self.ring, self.forgot = [disk], ring, ring.version
         self.lost, self.waits_for_all = self.lost if is_intact else ring.version, True
@@ -278,7 +277,7 @@ class Node:
         return self.forgot if self.waits_for_all else self.lost
 
     def takes_part(self, version: int) -> bool:
-        """True if the node serves groups under this ring version. Its forgotten promises are all of older ones."""
+        """True if the node may vote under this ring version, which must be newer than any promise that it has lost."""
         return self.ring.upgraded > 0 and version == self.ring.version > self.forgot
 
     def receive(self, sender: int, version: int, message: Message) -> None:
@@ -317,11 +316,11 @@ class Node:
             self.network.send(self, sender, Promise(group, term, replica.tail, self.remembers(group)))
 
     def remembers(self, group: Group) -> bool:
-        """True unless the node may have lost a tail of this group, and has accepted none since."""
+        """True if this node's tail can be trusted: it cannot have lost one, or it has accepted a new one since."""
         return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
-        """True if the answers come from a majority that has lost no writes, or from every replica."""
+        """True if every replica has answered, or a majority whose disks have lost no writes (true in `answers`)."""
         found = [answers[replica] for replica in group.replicas if replica in answers]
         return sum(found) >= group.majority or len(found) == len(group.replicas)
 
@@ -346,7 +345,7 @@ class Node:
     # --- requests ---
 
     def on_request(self, request: Request) -> None:
-        """Run a request on the tail, decided or not. Former groups run nothing.
+        """Run a request on the latest records, including undecided ones. Former groups run no requests.
 
         A transaction across groups is not modelled: the request ignores keys outside the group of its first key.
         """
@@ -389,23 +388,24 @@ class Node:
         return {**written, first: written[first]._replace(completed=completed)}, values
 
     def undecided_records(self, records: Records) -> Records:
-        """The records from before the upgrade. Each may be a proposal that only a minority has, so it is rewritten.
+        """Return the records from before the upgrade. Each may be a proposal that only a minority has, so it is
+        rewritten.
 
         An absent key needs no tombstone: a proposal that turns up later is a write that takes effect later.
         """
         return {key: record for key, record in records.items() if 0 < record.ballot[0].ring < self.ring.upgraded}
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
-        """Keep a reply until the next accept has a majority. That goes for reads and repeats too: there are no leases.
+        """Delay a reply until a majority acknowledges the next accept. Without leases, reads and retries wait too.
 
-        The repeat of a synced write also waits for a sync, because the first attempt may not have had one.
+        The retry of a synced write also waits for a sync, because the first attempt may not have had one.
         """
         lead.waiting.append(Waiting(reply, lead.serial + 1, tail.end if reply.request.synced else -1))
 
     # --- replication ---
 
     def replicate(self, group: Group) -> None:
-        """Send the tail, which the leader has already stored. Replies that need no sync travel with it."""
+        """Send the leader's stored tail to the followers, along with the replies that need no sync."""
         if lead := self.leadership(group):
             lead.serial += 1
             holders = {self.number: self.disks[-1].write}
@@ -432,9 +432,8 @@ class Node:
         return term >= self.replica(group).promised
 
     def accept(self, group: Group, tail: Tail) -> None:
-        """Store a tail. Local entries below its floor are applied only if they have its term; others may be
-        undecided.
-        """
+        """Store a leader's tail. Local entries below its floor are applied if they are from the same term. Otherwise
+        they may be undecided, and are skipped."""
         if self.replica(group).tail.term == tail.term:
             tail = self.latest([tail, self.replica(group).tail])
             self.apply(group, tail.floor)
@@ -481,7 +480,7 @@ class Node:
         return group.majority_reached(one.applied for one in lead.accepted.values())
 
     def raise_floor(self, group: Group, floor: int) -> None:
-        """Drop the entries that a majority has applied and synced, and announce a former group that has no others.
+        """Drop the entries that a majority has applied and synced, and close a former group once its tail is empty.
 
         Even a tail that the takeover found empty is closed only when a majority has synced it in the new term. Until
         then, another takeover could find an undecided entry on a third replica.
@@ -496,7 +495,7 @@ class Node:
     # --- incomplete replicas ---
 
     def skip(self, group: Group, floor: int) -> None:
-        """Note that entries up to `floor` are missing. A comparison in progress may have missed them too."""
+        """Record that entries up to `floor` are missing. Restart any comparison, which may have missed them too."""
         self.store(group, self.replica(group)._replace(applied=floor, has_gap=True))
         self.comparing.pop(group, None)
 
@@ -505,7 +504,7 @@ class Node:
         return replica.compared > self.forgot and not replica.has_gap
 
     def intact_groups(self) -> set[Group]:
-        """The groups for which storage still holds all that this node ever reported as applied. Gaps do not matter."""
+        """Return the groups for which this node has lost no record that it reported as applied. It may have gaps."""
         groups = (*self.ring.groups, *self.ring.former)
         return {
             group for group in groups if max(group.since, self.replica(group).compared) > self.last_distrusted_version()
@@ -515,7 +514,7 @@ class Node:
         return [one for one in self.ring.former if one.since < group.since and not set(one.keys).isdisjoint(group.keys)]
 
     def may_fetch(self, group: Group, peer: Node) -> bool:
-        """True if reading `peer`'s storage counts: the predecessors are closed, and it refuses older rings."""
+        """True if records may be fetched from `peer`: it uses the same ring, and the former groups are closed."""
         same_ring = self.takes_part(self.ring.version) and peer.takes_part(self.ring.version)
         return same_ring and self.closed.issuperset(self.predecessors(group))
 
@@ -525,7 +524,8 @@ class Node:
         return all(self.suffice(one, {peer: one in intact for peer, intact in peers.items()}) for one in sources)
 
     def load(self, group: Group, keys: list[int]) -> Records | None:
-        """Read keys from the tail, or else from storage: its own if complete, or else a majority's. None if too few."""
+        """Read keys from the tail, or else from storage. An incomplete replica reads a majority's storage, and returns
+        None if too few peers answer."""
         peers = [self]
         if not self.is_complete(group):
             peers = [peer for peer in self.network.reachable(self) if self.may_fetch(group, peer)]

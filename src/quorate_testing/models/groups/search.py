@@ -128,7 +128,7 @@ class World:
 
     def _arrive(self, node: Node, sender: int, version: int, message: Message) -> None:
         group = message.group
-        tail = node.replica(group).tail  # The message may raise the floor.
+        tail = node.replica(group).tail  # Saved first, because the message may drop entries from it.
         node.receive(sender, version, message)
         self.invariants.on_durable(group, tail, node.durable.get(group, 0))
 
@@ -188,7 +188,7 @@ class World:
             self.promises.on_reply(reply, self.requests)
 
     def _propose_per_key(self, group: Group, request: Request) -> None:
-        """Run one round of the earlier protocol on the first key. It may leave its proposal on a minority."""
+        """Run one round of per-key consensus on the request's first key. The proposal may reach only a minority."""
         key, replicas = request.keys[0], [self.nodes[replica] for replica in group.replicas]
         voters = [node for node in replicas if not node.ring.upgraded and not node.forgot]
         if len(voters) < group.majority:
@@ -231,7 +231,7 @@ class World:
                 break
 
     def race_leaders(self, node: Node) -> None:
-        """Take over although there may be a leader, and run a request on the old leader at the same time."""
+        """Start a takeover even if the group has a leader, and run a request on the old leader at the same time."""
         for group in self._groups_of(node):
             node.take_over(group)
         self.forward(self.rng.choice(self.nodes))
@@ -276,7 +276,8 @@ class World:
         self.seen[event] += 1
 
     def adopt(self, _: Node) -> None:
-        """Spread the newest ring, after deciding one for a finished plan, the upgrade or an abstaining node."""
+        """Spread the newest ring. First decide a new one if a plan has finished, the upgrade is due, or a restarted
+        node needs one before it can vote."""
         self.finish_plan()
         if not self.ring.upgraded and self.proposals > 12:
             self.decide(self.ring._replace(upgraded=self.ring.version + 1), "upgrades")

@@ -63,7 +63,7 @@ class WriteEntry(msgspec.Struct):
     shown: list[Sibling] = []
     """The siblings returned by the read that supplied the context."""
     region: str = ""
-    """The region that took the write."""
+    """The region that accepted the write."""
     everywhere: bool = False
     """True if the bucket has w=each, so an acknowledged write is on a majority in every region."""
 

@@ -20,7 +20,7 @@ Callback = Callable[[], None]
 
 
 class Timer:
-    """One scheduled callback; `cancel` is idempotent and fine after it ran."""
+    """One scheduled callback; `cancel` is idempotent, and safe after the callback has run."""
 
     __slots__ = ("callback", "process")
 
@@ -77,7 +77,7 @@ class VirtualLoop:
                     process.fuse -= 1
                     if process.fuse == 0:
                         self.now_us = time_us
-                        # The timer keeps its position in case the process survives.
+                        # Requeue the callback at its old position, because the process may survive the fault.
                         heappush(heap, (time_us, sequence, timer))
                         process.explode()
                         continue
@@ -89,8 +89,7 @@ class VirtualLoop:
 
 
 class Process:
-    """One incarnation of one node's process: the `Scheduler` port. Its durations follow the machine's own
-    oscillator."""
+    """The `Scheduler` port for one incarnation of a node's process. Delays follow the machine's drifting clock."""
 
     __slots__ = ("_explosion", "_loop", "_rate", "alive", "fuse", "paused_until_us")
 
@@ -126,7 +125,7 @@ class Process:
         self.call_soon(callback)
 
     def call_later(self, delay_ms: float, callback: Callback) -> Timer:
-        """Never early by the machine's own clock: the true delay is rounded up."""
+        """Run `callback` after `delay_ms` by this machine's clock. The delay is rounded up, so it is never early."""
         delay_us = int(max(0.0, delay_ms) * 1000 / self._rate) + 1
         return self._loop.at(self._loop.now_us + delay_us, callback, self)
 

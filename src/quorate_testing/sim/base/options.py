@@ -50,7 +50,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     workload: Literal["storage", "mixed", "transactions", "buckets", "tables"] = "storage"
     """`storage`: plain puts and gets under every fault. `mixed`: all features, judged by the model (`mixed`).
     `transactions`: several keys at once, under every fault (`transactions`). `buckets`: deletes, loads and rollbacks
-    (`bucket_epochs`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
+    (`bucket_generations`). `tables`: DynamoDB's API, indexes and change feeds (`tables`)."""
     features: tuple[str, ...] = ()
     """The parts of the mixed or transactions workload to run; empty: the seed chooses."""
     level: int = 0
@@ -58,7 +58,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     slow_reads: bool = False
     """True to give every seed slow disks, instead of a quarter of them."""
     small_pages: bool = False
-    """Collections get pages of about two elements (`machine/pages.py`)."""
+    """True to store collections in pages of about two elements (`machine/pages.py`)."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

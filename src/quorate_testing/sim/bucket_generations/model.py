@@ -5,8 +5,8 @@ A bucket is a series of *periods*, each with one set of keys, its *edition*. A d
 and a rollback returns to an earlier one. Periods overlap: the next begins when the operator sends the order, and the
 present one ends when the order is reported as done, or else when no quorum can use it any more.
 
-A read is right if one edition that it overlaps explains it: all its values were written to that edition, and it finds
-a value if the edition had surely received one. Clients never delete single keys.
+A read is correct if it matches an edition that was live during the read: all its values were written to that edition,
+and it is not empty if the key had certainly been written there. Clients never delete single keys.
 """
 
 from __future__ import annotations

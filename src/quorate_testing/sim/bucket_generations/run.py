@@ -1,8 +1,8 @@
 """One run of the buckets workload: clients read and write, faults come and go, and an operator replaces the bucket.
 
-Each order is one round. In some rounds a minority is cut off, and takes writes with w=1, with a wrong clock or before a
-kill. Other buckets are deleted and written again while the ring frees their entries. At the end the model judges every
-read, and no disk may hold a dropped record.
+The operator makes one change per round. In some rounds a minority is cut off and accepts writes with w=1, sometimes
+with a wrong clock or just before a kill. Other buckets are deleted, and written again while their entries are being
+removed from the ring. At the end the model judges every read, and no disk may hold a dropped record.
 """
 
 from __future__ import annotations

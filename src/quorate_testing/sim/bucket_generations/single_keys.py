@@ -21,7 +21,7 @@ OTHER_BUCKETS: Final = 8
 ANSWERED_WITHIN_MS: Final = 250
 """A write that takes longer than this may overlap the change that should remove it, so its key is not checked."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
-"""The longest time that a bucket stays closed, depending on the disks and links."""
+"""Possible upper bounds for the delay before a write to a closed bucket. How long it stays closed varies by seed."""
 
 WaitFor = Callable[[Callable[[], bool], str], None]
 """Called as wait(condition, message). The message is reported if the condition never holds."""
@@ -35,21 +35,22 @@ class SingleKeys:
         self._expected_values: dict[tuple[bytes, bytes], list[bytes]] = {}
         """(bucket, key) → the values that it must hold."""
         self._deleted: list[bytes] = []
-        """Buckets that have not been written again."""
+        """Deleted buckets that have not been written again."""
         cluster.rings.on_newest.append(lambda *_: self._write_to_closed())
 
     def write_alone(self, members: list[int], bucket: bytes, key: bytes, stays: bool) -> None:
-        """Each of these members writes a key with w=1."""
+        """Write one key with w=1 at each of these members. `stays` says whether the keys must survive."""
         for number in members:
             self._write(number, PutRequest(bucket, b"%b at %d" % (key, number), b"v", w=1), [b"v"] * stays)
 
     def increment_before_partition(self, members: list[int], bucket: bytes, round_: int) -> None:
-        """Each of these members adds to a counter before it is cut off. The change deletes that count."""
+        """Increment a counter at each of these members before it is cut off. The bucket change must delete
+        the count."""
         for number in members:
             self._write(number, _addition(bucket, round_, number, 100, 0), [])
 
     def increment_while_isolated(self, members: list[int], bucket: bytes, round_: int) -> None:
-        """Each of these members adds to the same counter after the change, with w=1."""
+        """Increment the same counters again after the bucket change, with w=1. Only this increment may remain."""
         for number in members:
             request = _addition(bucket, round_, number, 1, 1)
             if self._expected_values.pop((bucket, request.key), None) is not None:
@@ -84,7 +85,7 @@ class SingleKeys:
     def _write(self, number: int, request: PutRequest, values: list[bytes]) -> None:
         machine, loop = self._cluster.machines[number], self._cluster.loop
         node, process, began_us = machine.node, machine.process, loop.now_us
-        expected = self._expected_values  # Ignore a reply that arrives after the next check.
+        expected = self._expected_values  # Bound now, so that a reply after the next check has no effect.
 
         def on_result(result: Any) -> None:
             if isinstance(result, PutResult) and (values or loop.now_us - began_us < 1000 * ANSWERED_WITHIN_MS):
@@ -130,5 +131,5 @@ def _has_writes_to_send(node: Node) -> bool:
 
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:
-    """Send a put in the form of an operator's order, so that it is retried."""
+    """Send a put through the operator's interface, which retries it until it succeeds."""
     node.put(request, lambda result: reply(Admin({}) if isinstance(result, PutResult) else result))

@@ -1,4 +1,4 @@
-"""The core checks: pure functions from a history, the dots of its writes and the final records to violations.
+"""The core checks. Each takes a history, the dots of its writes and the final records, and returns violations.
 
 - lost-write: No acknowledged write is lost. Either one of its acknowledged dots survives, or the context of an ok or
   unknown write covers it, or, with last-write-wins, a later event beat it. The final clock always covers it.
@@ -69,7 +69,7 @@ def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
         own, write = join(own, dict(dots)), write.follows
     if write.context is None:
         seen = [join(own, observer.seen_clock(write.storage_key, dot)) for dot in dots]
-        return seen or ([own] if own else [])  # The first put may never have reached a disk.
+        return seen or ([own] if own else [])  # The client's earlier put may never have reached a disk.
     return [clock] if (clock := join(own, write.context)) else []
 
 
@@ -128,15 +128,16 @@ def check_no_loss(
 
 
 def _may_have_acted(write: WriteEntry, final: Record, observer: Observer) -> bool:
-    """True if `write` may have removed something from the final record, whose clock would then cover it."""
+    """True if `write` may have affected the final record: the final clock covers one of its dots, or it has none."""
     dots = observer.dots_of(write)
     return not dots or any(covers(final.clock, dot) for dot in dots)
 
 
 def _replaced_before_stored(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
-    """True if an acknowledged event never reached a disk, because it was replaced within one turn of its coordinator.
+    """True if an acknowledged write that never reached a disk counts as lost.
 
-    That needs another write that saw it there, or last-write-wins. The final clock then still covers it.
+    It is not lost if a put without a context or last-write-wins may have replaced it in its coordinator's memory
+    (`may_be_unseen`), and the final clock covers it.
     """
     return not may_be_unseen or any(not covers(final.clock, dot) for dot in acked.items())
 
@@ -255,7 +256,7 @@ def _replacing_dots(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: D
 
 
 def check_no_retry_in_replies(history: History) -> list[Violation]:
-    """Check that no reply contains both a put and a retry of a write that the put replaced.
+    """Check that no reply shows a put beside a retry of a write that this put had replaced.
 
     Later writes inherit a limited number of operation ids, so `check_no_retry_in_final_record` checks those.
     """
@@ -275,7 +276,7 @@ def check_no_retry_in_replies(history: History) -> list[Violation]:
 
 
 def check_no_retry_in_final_record(writes: Sequence[WriteEntry], final: Record) -> list[Violation]:
-    """Check that the final record has no retry beside a put that descends from the retry's replacement."""
+    """Check that no retried write survives beside a put that replaced it, directly or through other puts."""
     read_before = {write.value: write.shown for write in writes if write.acks and not write.delete}
     shown, violations = live_siblings(final, 0), []
     for put in shown:
@@ -365,7 +366,7 @@ LOSS, READ, ACK = 0, 1, 2
 
 
 def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list[tuple[int, int, int, int]]:
-    """Return (time, kind, index, turn) of all losses, reads and acknowledgements, in time order."""
+    """Return all losses, reads and acknowledgements in time order, as (time, kind, index, sub-index)."""
     events = [(time_us, LOSS, 0, 0) for time_us in history.losses_us]
     events += [(time_us, LOSS, index, 1) for index, (time_us, _) in enumerate(damages)]
     events += [(read.invoked_us, READ, index, 0) for index, read in enumerate(history.reads)]

@@ -64,7 +64,7 @@ class FenceCheck:
         if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:
             return
         if isinstance(message, WriteBatchReply) and len(message.apart) == self._batch_sizes.get(message.id):
-            return  # Each write gets a reply of its own.
+            return  # This reply acknowledges nothing: each write of the batch is answered separately.
         machine = self._cluster.machines[member]
         if machine.broken:
             self.violations.append(Violation("fence", f"n{member} sent {message} after its disk had failed"))

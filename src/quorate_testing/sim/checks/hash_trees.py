@@ -31,7 +31,7 @@ def check_all_trees(cluster: Cluster) -> list[Violation]:
 def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violation]:
     """Check the hash trees of member `number`. `when` describes the moment, for messages."""
     if disk.bad_block is not None:
-        return []  # The trees still count the keys that were in the block.
+        return []  # The trees still include the keys of the unreadable block.
     digests, unclear = _digests(node, disk)
     trees = node.trees
     expected: dict[tuple[int, int], HashTree] = {}

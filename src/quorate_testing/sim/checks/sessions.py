@@ -102,7 +102,7 @@ def _last_us(losses_us: list[int], until_us: int) -> int:
 
 
 class _AckedDots:
-    """The acknowledged dots of one actor on one key, in order: parallel lists."""
+    """The acknowledged dots of one actor on one key, as parallel lists sorted by counter."""
 
     __slots__ = ("completed_us", "counters", "invoked_us")
 
@@ -121,7 +121,7 @@ class _AckedDots:
         while index >= 0:
             completed_us = self.completed_us[index]
             if completed_us <= after_us:
-                return 0  # All earlier events existed by then, so the loss exempts them.
+                return 0  # This event and all earlier ones predate the loss, so they are exempt.
             if completed_us < before_us and self.invoked_us[index] > after_us:
                 return self.counters[index]
             index -= 1
@@ -153,7 +153,7 @@ class _QuorumGuarantees:
         self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
         """For each (session, storage key), the (time, kind, index) of its strict reads and acknowledgements."""
         self._strict_acks: list[tuple[int, int, Dot]] = []
-        """(w, when it was invoked, dot) of all strict acknowledgements."""
+        """(w, start time, dot) of all strict acknowledgements."""
         self._collect(observer)
 
     def _collect(self, observer: Observer) -> None:
@@ -275,12 +275,12 @@ def _join_into(floor: VersionVector, clock: VersionVector) -> None:
 
 
 class _CausalPast(NamedTuple):
-    """The causal past of an actor's first events: the join of their contexts."""
+    """The causal past of an actor's events up to some counter: the join of the contexts of their writes."""
 
     clock: VersionVector
     events: int
     from_puts: int
-    """Number of these events that had an explicit context, and how many of those contexts came from a put."""
+    """Number of these events whose context came from a put. `events` counts all that had an explicit context."""
 
 
 NO_PAST: Final = _CausalPast({}, 0, 0)
@@ -361,8 +361,8 @@ class _CausalityGuarantees:
         self._findings.pairs[WRITES_FOLLOW_READS] += events - from_puts
 
     def _report_missing_past(self, answer: tuple[bytes, VersionVector, str, int], shown: Sibling | None) -> None:
-        """Report, once for each guarantee, an event whose past the reply lacks, or that had replaced a `shown`
-        sibling."""
+        """Report at most one violation per guarantee: the reply covers a write, but lacks the write's context or shows
+        a sibling (`shown`) that the write replaced."""
         key, clock, where = answer[:3]
         blamed: list[str] = []
         for actor, events in self._events[key].items():
@@ -385,8 +385,8 @@ class _CausalityGuarantees:
     def _missed_dots(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
         """Return the dots of `past` that `clock` should cover and does not.
 
-        An acknowledgement's clock omits a put whose latest event the writer has not seen, with all its earlier events
-        (`context_after`). Those dots are exempt.
+        A put can have several events. If the writer has not seen the latest, the acknowledgement's clock omits all of
+        them (`context_after`), so those dots are exempt.
         """
         missed = [dot for dot in past.items() if not covers(clock, dot)]
         if where != ACKNOWLEDGEMENT:

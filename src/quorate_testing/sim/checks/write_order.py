@@ -28,8 +28,7 @@ from quorate_testing.sim.observers.observer import Observer
 ATTEMPT_MAX_US: Final = 1_000_000
 """A request can take effect up to this long after it was sent: the clients' longest timeout."""
 REPEATED_AFTER_US: Final = 100_000
-"""A node that forwards a put retries at another node after this long at the earliest: a third of the shortest
-timeout."""
+"""The minimum time before a forwarded put is retried at another node: a third of the shortest timeout."""
 AT_THE_END_US: Final = 1 << 62
 
 
@@ -40,8 +39,8 @@ class ReplacingWrites:
         self.found = 0
         """Number of such writes."""
         self._lists: list[tuple[list[int], list[int]]] = []
-        """For each W from 1: the start times of writes with at least this W, and the earliest completion from each
-        on."""
+        """For each W, two parallel lists for the writes with at least that W: their sorted start times, and the
+        earliest acknowledgement among each write and those that began later."""
         for w in range(1, replicas + 1):
             chosen = sorted((one.invoked_us, one.acks[0].completed_us) for one in writes if one.w >= w)
             self.found = max(self.found, len(chosen))
@@ -99,7 +98,7 @@ class _WriteOrderCheck:
         self.successors: dict[bytes, ReplacingWrites] = {}
         self.settled: dict[tuple[bytes, Dot], WriteEntry] = {}
         self.replaced: dict[tuple[bytes, Dot], list[WriteEntry]] = {}
-        """For each event, the writes whose clients had read it."""
+        """For each (storage key, dot), the writes that replace that event because their clients had read it."""
         self.violations: list[Violation] = []
         self.asked = 0
 

@@ -75,11 +75,11 @@ class Machine:
         self.lost_us = -1
         """When the disk last lost data that its durability mode does not protect. -1 if it never did."""
         self.ring_votes_lost = False
-        """True if its votes were wiped with its disk, and their recovery has not been confirmed."""
+        """True if its votes on the ring were wiped with its disk, and their recovery has not been confirmed."""
         self.votes_lost = False
         """True if it may have lost its promises and accepted values for `conflicts=none` keys."""
         self.emptied = False
-        """True if its disk was wiped, and the node has not yet cleared its marker of that."""
+        """True if its disk was wiped, and the node still has the marker that records the wipe."""
         self.set_back = False
         """True if its disk was rolled back, so it may hold values that were deleted and collected since."""
         self.held = False
@@ -145,7 +145,7 @@ class Cluster:
         self.clock_moves = 0
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
-        """The counters of processes that have ended."""
+        """The summed event counters of processes that have ended."""
         self.streams = streams
         self.layout = layout or Layout()
         numbers = list(range(1, nodes + 1))
@@ -175,7 +175,7 @@ class Cluster:
         self.level = max(level, FEATURE_LEVEL_MIN) if level else FEATURE_LEVEL_MAX - self.upgrades
 
     def placement_of(self, bucket: str) -> dict[str, str]:
-        """The `placement` that a workload gives a bucket, or with "" the defaults. Empty for most seeds."""
+        """Return the `placement` setting for `bucket`, or for the defaults if it is "". Empty for most seeds."""
         return {"placement": "together"} if self.pins and self.streams.stream("placement", bucket).chance(0.5) else {}
 
     def _make_copies(self) -> Copies:
@@ -434,21 +434,20 @@ class Cluster:
         ]
 
     def has_ring_votes(self, number: int) -> bool:
-        """True if this member still has its votes, so it counts when another member recovers its own."""
+        """True if this member still has its votes on the ring, so it can help a wiped member to recover."""
         machine = self.machines[number]
         if machine.ring_votes_lost and machine.node is not None:
             rings = machine.node.rings
             if rings.may_be_restored or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
-            # It trusts its empty store until it learns that other members have a longer history.
+            # A wiped node acts as a founder until it learns that other members have newer rings.
             if rings.chain.memory is Memory.FOUNDING:
                 return rings.chain.ring.version + 1 >= self.ring.version
             machine.ring_votes_lost = False
         return not machine.ring_votes_lost
 
     def bootstrap(self) -> dict[int, int]:
-        """Return the number of partitions that each member is still bootstrapping, or 1 if it is fenced. Omits the
-        others."""
+        """Return, for each member that is bootstrapping or fenced, its number of unfilled partitions (at least 1)."""
         found: dict[int, int] = {}
         for number in self.awaited_members():
             machine = self.machines[number]

@@ -47,7 +47,7 @@ COLLECT_QUIET_MS = 8_000
 HINT_WAITS_MS = (HOURS_MS, 3_000)
 JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
 CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
-"""In some seeds nodes read nearly everything from their disks."""
+"""Possible cache sizes. With the smallest, nodes read nearly everything from their disks."""
 WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
 """Above this record size, replicas receive only the changes. Simulated records are too small for the default limit."""
 
@@ -59,7 +59,7 @@ class Choices(msgspec.Struct, frozen=True):
     defaults: BucketProperties
     options_of_nodes: NodeOptions
     next_day: bool
-    """True if `grace` elapses once after the cluster has healed."""
+    """True if the clocks skip past `grace` after the cluster has healed, so that tombstones are collected."""
     calm_ms: int
     """How long clients go on after the faults have stopped."""
     strict_buckets: tuple[bytes, ...]
@@ -169,7 +169,7 @@ def durability_of(streams: Streams, options: SimOptions) -> Durability:
 
 
 def has_bursts(streams: Streams, options: SimOptions) -> bool:
-    """True if requests come in bursts. A planted bug in batches, or in single requests, forces the matching choice."""
+    """True if requests come in bursts. With a planted bug, they do exactly if its name mentions batches."""
     if options.mutant:
         return "batch" in options.mutant
     return streams.stream("options", "batches").chance(BURSTS_SHARE)

@@ -143,7 +143,7 @@ class FaultContext:
         )
 
     def can_lose_host(self, workers: list[int]) -> bool:
-        """As `can_lose_disk`, for all workers of a host at once."""
+        """Like `can_lose_disk`, for the disks of all workers of a host together."""
         cluster = self.cluster
         if len(workers) == 1:
             return self.can_lose_disk(workers[0])
@@ -159,10 +159,9 @@ class FaultContext:
         )
 
     def _ring_keeps_majority(self, victim: int) -> bool:
-        """False if `conflicts=none` keys are in use, and no majority of the ring's voters would still have its votes on
-        disk.
+        """True if a majority of the ring's voters would keep their votes, or no `conflicts=none` keys are in use.
 
-        Those keys need a new ring version after a lost disk, which only `quorate force` could then make.
+        After a lost disk, such keys need a new ring version. Without a majority, only `quorate force` can create one.
         """
         cluster, everyone = self.cluster, voters(self.cluster.ring)
         if not any(self.register_names):
@@ -172,8 +171,8 @@ class FaultContext:
         return not lost or len(machines) - len(lost) >= majority(everyone)
 
     def _another_disk_is_wiped(self, victim: int) -> bool:
-        """True if another node's disk was wiped. After transactions, two lost disks need an operator, even if the nodes
-        share no keys."""
+        """True if transactions have run and another node's disk was wiped. A second lost disk would then need an
+        operator, even if the two nodes share no keys."""
         machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
         if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
             return False
@@ -204,7 +203,7 @@ class FaultContext:
         return True
 
     def can_lose(self, victim: int, wiped: bool, others_may_lose_unsynced: bool, only_key: bytes | None = None) -> bool:
-        """As `Copies.can_lose`, for all keys or one."""
+        """True if `victim` may lose its copy of `only_key`, or of all keys (see `Copies.can_lose`)."""
         if not self._registers_keep_majority(victim, only_key):
             return False
         clocks = self.promised()
@@ -213,8 +212,8 @@ class FaultContext:
         return self.cluster.copies.can_lose(clocks, victim, wiped, others_may_lose_unsynced)
 
     def _registers_keep_majority(self, victim: int, only_key: bytes | None) -> bool:
-        """True if enough other replicas of `conflicts=none` keys still have their votes for `victim` to lose its
-        own."""
+        """True if `victim` may lose its votes on `conflicts=none` keys, because all other replicas still have
+        theirs."""
         cluster = self.cluster
         keys = [cluster.locate(*name) for name in self.register_names]
         if only_key is not None:

@@ -19,13 +19,13 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 
 QUIET_MS = 6_000
-"""Longer than any timeout between nodes, and than the time to notice a broken connection."""
+"""How long clients must be idle before a jump. This exceeds all peer timeouts, including that of a dead link."""
 POLL_MS = 250
 POLLS_MAX = 80
 FAULT_FREE_MS = 30_000
-"""Long enough to find tombstones, prove that they can go, and remove them."""
+"""A time without faults that lets nodes find tombstones, confirm that they may be removed, and remove them."""
 GRACE_MARGIN_MS = 90_000
-"""The margin below and above `grace`. It exceeds the maximum clock skew."""
+"""How much shorter or longer than `grace` an absence is. This margin exceeds the maximum clock skew."""
 
 
 class Clients(Protocol):
@@ -174,7 +174,7 @@ class DaySkipper:
         self._workload.resume()
         assert self._rng is not None
         pause_ms = self._rng.uniform(500.0, 8_000.0)
-        # Long enough to collect tombstones without the absent nodes, if that were allowed.
+        # Wait long enough to expose a node that wrongly collects tombstones without the absent nodes.
         if self._cluster.layout.regions:
             pause_ms *= 4
         self._after(pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._restart_absent(away))

@@ -15,7 +15,7 @@ from quorate_testing.sim.faults.processes import ProcessFaults
 
 SHORT_ABSENCE_MS: Final = (20.0, 2_000.0)
 LONG_ABSENCE_MS: Final = (15_000.0, 30_000.0)
-"""Often long enough for the other voters to continue without the absent node."""
+"""The range of a long outage, which often lets the other voters continue without the absent node."""
 
 
 class HostFaults:
@@ -66,7 +66,7 @@ class HostFaults:
         return f"{victims}" if victims else ""
 
     def _slow_host(self, fault: FaultInstance) -> str:
-        """Let a host's workers run for only a fifth of the time, as if it swaps."""
+        """Let a host's workers run for only a fifth of the time, as if the host were swapping."""
         rng, cluster = fault.rng, self._cluster
         workers, period_ms, periods = self._any_host(fault), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
         if not workers:

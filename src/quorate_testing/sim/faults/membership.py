@@ -112,7 +112,7 @@ class MembershipChanges:
         """All members that were permanently killed."""
         self.log = OperatorLog({LIFETIME: 0})
         self._orders: dict[str, int] = {}
-        """The number of the order that requested each plan."""
+        """For each plan, the number of its request in `log`."""
         self._lifetime_s = 0
         self.removals = 0
         self.violations: list[Violation] = []
@@ -342,7 +342,8 @@ class MembershipChanges:
             self._begin(fault, change, "stopped", victim)
 
     def _advises_force(self, refusal: Failure, lost: str) -> bool:
-        """True if `refusal` advises forcing out `lost`, and the condition of that advice holds."""
+        """True if `refusal` recommends `quorate force --lost` for this member, and any condition that it
+        states holds."""
         cluster = self._cluster
         if "If no node can vote" in refusal.message and (
             self._running or any(map(cluster.has_ring_votes, cluster.awaited_members()))
@@ -351,7 +352,7 @@ class MembershipChanges:
         return f"`quorate force --lost {lost}`" in refusal.message
 
     def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
-        """Follow a refusal's advice. After a blackout, too few members may be able to vote without the lost one."""
+        """Force out the lost member, as a refusal advised. After a blackout, too few others may be able to vote."""
         number, node = self._any_ready_node(fault)
         if node is None or not self._lost_member:
             return

@@ -70,7 +70,8 @@ class OlderDisks:
                     fault, SET_BACK, f"n{number} has acknowledged data that is nowhere else"
                 )
                 return
-            # While a member is away, the operator must declare the restore. The node then acts as if it had noticed.
+            # If a member is away, the node may not detect the restore, so the operator must declare it. Simulate that
+            # by restoring without a reboot, which the node does detect.
             is_declared = bool(self._fault_context.register_names) and not cluster.whole()
             self._restore(number, picture, restarted and not is_declared)
             self._fault_context.trace_action(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
@@ -116,7 +117,7 @@ class OlderDisks:
     def _snapshots_hold_all_writes(self, pictures: dict[int, DiskSnapshot]) -> bool:
         """True if every acknowledged event is in a replica's record in one of the snapshots."""
         if self._fault_context.register_names:
-            return False  # Without a majority that has the newer state, the rollback cannot be detected.
+            return False  # Replica groups cannot detect a rollback unless a majority has the newer state.
         for key, acked in self._fault_context.promised().items():
             known: VersionVector = {}
             for picture in pictures.values():

@@ -21,7 +21,7 @@ class ProcessFaults:
     def __init__(self, scene: FaultContext) -> None:
         self._fault_context = scene
         self.on_victim: Callable[[int], None] = lambda number: None
-        """Called with each victim of the kind "one down"."""
+        """Called with the number of each node that a "one down" fault hits."""
 
     def injectors(self) -> dict[str, Injector]:
         return {
@@ -205,7 +205,7 @@ class ProcessFaults:
 
 
 def _absence_ms(rng: SeededRng) -> float:
-    """Choose how long a process stays down: usually briefly, sometimes until the others have settled without it."""
+    """Choose how long a process stays down: usually briefly, sometimes long enough for the cluster to adapt."""
     kind = rng.random()
     if kind < 0.6:
         return 20.0 + rng.exponential(2_000.0)

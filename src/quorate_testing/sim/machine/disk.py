@@ -69,7 +69,7 @@ class BadBlock:
         self.keys = keys
         self.writes_until_merge = writes_until_merge
         self.shadowed: set[bytes] = set()
-        """Keys that were written since. A get finds them before it reaches the block."""
+        """Keys that were written after the block went bad. A get finds them before it reaches the block."""
         self.found_by = ""
 
     def error(self, by: str) -> DamagedBlock:
@@ -119,7 +119,7 @@ class Disk:
         return DiskSnapshot(self.values, self.keys, self._clean)
 
     def set_back(self, picture: DiskSnapshot, restarted: bool) -> None:
-        """Roll back to `picture`. Unless the machine is `restarted`, it can detect the rollback."""
+        """Roll back to `picture`. Unless the machine is `restarted`, the node can detect the rollback."""
         copy = DiskSnapshot(picture.values, picture.keys, picture.clean)
         self.values, self.keys = copy.values, copy.keys
         self.bad_block = None
@@ -172,7 +172,7 @@ class Disk:
         return SimEngine(self, process, report, SlowReads(process, self._rng, self.read_ms, self.cached_rows))
 
     def lose_power(self, loses_all: bool = False) -> int:
-        """Forget a random number of the last unsynced batches, or all; returns how many."""
+        """Drop the newest unsynced batches: a random number of them, or all. Returns the number dropped."""
         lost = len(self._undo) if loses_all else self._rng.below(len(self._undo) + 1)
         for _ in range(lost):
             for space, key, value in reversed(self._undo.pop()):
@@ -265,7 +265,7 @@ class Disk:
         self._suspect = True
 
     def mark_clean(self) -> None:
-        """The process closed the store properly, which syncs it."""
+        """Record that the process closed the store cleanly, which also syncs it."""
         self._write_back(self._written_back + len(self._undo))
         self._clean = True
 

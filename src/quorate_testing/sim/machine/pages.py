@@ -33,12 +33,11 @@ def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
 
 
 def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
-    """True if the node has stored or logged all pages of its record. A read cannot check this, because the cache
-    hides a loss.
-    """
+    """True if the node has stored or logged all pages of its record. A read cannot show this, because the cache may
+    still hold a lost page."""
     try:
         left = [] if envelope is None else roots_in(unpack(stored_key, envelope)[2])
-    except DamagedRecord:  # The node has noticed the loss.
+    except DamagedRecord:  # The record itself is damaged.
         return False
     while left:
         encoded = node.storage.pages.encoded(stored_key, left.pop())

@@ -25,7 +25,7 @@ from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import Operation
 
 TWINS: Final = "twins"
-"""The bucket of the twin keys, which commands copy to and from. It has `conflicts=none` and no `ttl`."""
+"""The bucket of the twin keys, the second keys of COPY and RENAME. It has `conflicts=none` and no `ttl`."""
 SCRIPT: Final = """
 local replies = {}
 for i, command in ipairs(ARGV) do
@@ -133,7 +133,7 @@ class Clients:
         connection.send(pipeline, answered)
 
     def flush(self, number: int, subjects: Sequence[KeyUnderTest], then: Callable[[], None]) -> None:
-        """Send FLUSHALL, and record it as a delete of each key and each twin that its listing finds."""
+        """Send FLUSHALL, and record it as a delete of each key and twin, conditional on the flush listing that key."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
 
         def answered(replies: list[Any]) -> None:
@@ -215,7 +215,7 @@ class Clients:
 
 
 def _add(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> bool:
-    """Add an operation to the history, unless it was not done."""
+    """Add an operation to the history, unless its reply says that it had no effect."""
     first = operation.commands[0]
     if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.uses_consensus):
         return False
@@ -245,7 +245,8 @@ def _add_repeat(subject: KeyUnderTest, operation: Operation, replies: list[objec
 
 
 def _part_of_multi(operation: Operation, command: Command, previous: Operation | None) -> Operation:
-    """Split a MULTI in an always-writable bucket, where its commands run in order but not atomically."""
+    """Return one command of a MULTI as its own operation. An always-writable bucket runs a MULTI's commands in order,
+    but not atomically."""
     return replace(operation, commands=(command,), follows=previous, name=object())
 
 

@@ -26,7 +26,7 @@ from quorate_testing.sim.machine.pages import with_pages
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
 NOTHING_IS_LOST: Final = Remedy(accept_partial_transactions=True)
-"""Accepts the risk of loss, because the nodes cannot know that every write had arrived before the region was lost."""
+"""Overrides the warning about data loss: the nodes cannot know that the lost region had sent all its writes."""
 
 Reply = Callable[[Admin | Failure], None]
 Backup = list[tuple[bytes, bytes]]
@@ -45,7 +45,7 @@ class Operator:
         """Number of the operator's requests that have not completed."""
         self.last_failure = ""
         self._sources: dict[str, Source] = {}
-        """The source of each bucket's latest backup. A restore under the same name is a merge."""
+        """The origin that each bucket's latest backup records. A restore into the same bucket is a merge."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:

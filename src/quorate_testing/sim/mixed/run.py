@@ -48,7 +48,7 @@ from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, ex
 from quorate_testing.sim.observers.observer import Observer
 
 SECONDS_PER_ROUND: Final = 10
-"""A run has one round for each this many seconds of `SimOptions.seconds`, however long the rounds really take."""
+"""`SimOptions.seconds` divided by this gives a run's number of rounds, however long the rounds really take."""
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
@@ -64,7 +64,7 @@ HISTORY_SHOWN: Final = 14
 KEYS_CHECKED: Final = "keys checked against the model"
 CARTS: Final = "carts on the small side of a partition"
 BETWEEN_SKEWS_MS: Final = 100
-"""This exceeds the largest clock skew, so afterwards every clock has passed any time that another had shown."""
+"""A pause that exceeds the largest clock skew, so that later writes get later timestamps on every node."""
 LAST_MOVES: Final = "moves during the loss of a region"
 
 
@@ -246,7 +246,7 @@ class MixedSimulation:
         self._wait(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
-        clients.round += 2  # A bucket's conversion finishes between the rounds.
+        clients.round += 2  # Skip a round number, for the end of a bucket's conversion.
         clients.disturbed = clients.moving = False
         for bucket in self._buckets:
             bucket.conflicts = bucket.conflicts[-1:]
@@ -294,8 +294,8 @@ class MixedSimulation:
     def _lose_region(self, region: str, number: int) -> None:
         lost = [subject for subject in self._subjects if subject.bucket.regions == (region,)]
         self._settle(decided_too=True)
-        # Backups, and copies that other regions held while this one was rebuilt, would restore the data that is lost
-        # now.
+        # The region's data must stay lost, so discard the backups and wait until former replicas in other regions have
+        # deleted their copies.
         self._backups.clear()
         self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies")
         moves = self._begin_last_moves(region, number)
@@ -363,7 +363,7 @@ class MixedSimulation:
         self._create(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
         tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAGS)]
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
-        # Choose the minority side so that it has as few replicas of the first tag as possible.
+        # Choose the minority side so that it has as few replicas of the first hash tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
         shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
         self._send_and_expect([step for one in shoppers for step in one.before], numbers, rng)
@@ -398,9 +398,8 @@ class MixedSimulation:
                 )
 
     def _back_up_or_restore(self, rng: SeededRng) -> None:
-        """Merge an earlier backup, which must change nothing, or restore a new one under another name and continue
-        with that.
-        """
+        """Either restore an earlier backup into its own bucket, which must change nothing, or restore a new backup
+        under another name and use that bucket from now on."""
         bucket, operator = rng.choice(self._buckets), self._operator
         backup = self._backups.pop(bucket.name, None)
         if backup is None:
@@ -531,7 +530,7 @@ class MixedSimulation:
             self._start_client(subject, iter(script), region, SeededRng(rng.below(1 << 31)), PAUSES_MS)
 
     def _append_together(self, name: str, subject: KeyUnderTest, traffic: Traffic) -> bool:
-        """In some rounds with faults, the key gets only APPENDs, through several nodes at the same moment."""
+        """In some rounds with faults, send only APPENDs to the key, through several nodes at the same moment."""
         rng = self._streams.stream("appends", name)
         fits = self._clients.disturbed and subject.bucket.conflicts == ("lww",) and {"string", "race"} <= self._features
         if not fits or self.cluster.layout.regions or not rng.chance(0.3):
@@ -552,7 +551,7 @@ class MixedSimulation:
         return True
 
     def _renew_during_put(self, name: str, subject: KeyUnderTest, traffic: Traffic) -> bool:
-        """In some rounds, a SET replaces a counter just as another client changes the counter's lifetime."""
+        """In some rounds, race a SET that replaces a counter against another client's change of the counter's TTL."""
         rng = self._streams.stream("renewals", name)
         fits = "none" not in subject.bucket.conflicts and {"counter", "expire", "reset", "race"} <= self._features
         if not fits or not rng.chance(0.15):

@@ -99,12 +99,12 @@ class Traffic:
         return counter, Request((renewal,), ("expire", "race")), Request((put,), ("reset", "race"))
 
     def late_repeat(self, others: int) -> list[Request]:
-        """A write, `others` more, and then the first again under the same operation id."""
+        """Return a put, `others` further puts, and then a retry of the first put with the same operation id."""
         puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]
         return [Request((put,), ("repeat", "string")) for put in (*puts, puts[0])]
 
     def repeat_after_increment(self) -> list[Request]:
-        """A write, an increment of it, and the write again under the same operation id."""
+        """Return a put, an increment of its value, a retry of the put with the same operation id, and a read."""
         number = str(next(self._numbers))
         put = Request((("KV.PUT", KEY, number, "OP", number),), ("repeat", "counter"))
         return [put, Request((("INCRBY", KEY, number),), ("counter",)), put, self.read()]

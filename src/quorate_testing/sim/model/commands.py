@@ -100,7 +100,7 @@ def _append(step: Step, key: Key, more: str) -> int:
 
 
 def _old_value(step: Step, key: Key) -> str | None:
-    """Return the old value, for a command that returns the value and resets it."""
+    """Return the old value for a command such as GETSET or GETDEL, and record the increments that it resets."""
     old = key.get(STRING)
     if old is not None and is_number(old):
         step.drained.update(fact for fact in key.facts() if isinstance(fact.value, int))
@@ -112,7 +112,7 @@ def _exchange(step: Step, key: Key, value: str) -> str | None:
     expired = [fact for fact in key.all if fact not in key.live]
     _put(key, value)
     if not step.alone and any(isinstance(fact.value, int) for fact in expired) and key.choose.maybe():
-        # The command has not returned these increments, and another region may have extended their TTL.
+        # The reply did not include the expired increments. They survive if another region extended their TTL.
         key.restore(expired)
     if before is not None and is_number(value):
         key.continue_generation(before)
@@ -150,8 +150,8 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
 
 
 def _inherited_lifetime(step: Step, key: Key, target: Key | None = None) -> Moment | None:
-    """Return the lifetime of a value that is rewritten, or copied to `target`. The duration of the command may be added
-    to it.
+    """Return the lifetime of a value that is rewritten, or copied to `target`. Its bounds are widened by the command's
+    duration.
 
     A key's own TTL is kept. A TTL that came from the bucket is replaced by the `ttl` of the target's bucket, if that
     has one.
@@ -173,7 +173,7 @@ def _increment(key: Key, type: str, name: str, amount: int) -> int:
 
 def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
     old = key.get(type, name)
-    # Adding an existing member still wins over a concurrent removal. Otherwise it need not count as a write.
+    # Re-adding a member must win over a concurrent removal. Without concurrent writes, it may be a no-op.
     if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
         return 0
     if old == value and type == HYPERLOGLOG and key.choose.maybe():
@@ -272,7 +272,7 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
         case ["EXISTS"]:
             return int(bool(key.type))
         case ["DEL", "IF-LISTED"] if key.all and not key.type and key.choose.maybe():
-            return 0  # A flush skips a key that has expired. A node with a slower clock still shows it.
+            return 0  # A flush may skip an expired key, which a node with a slower clock still shows.
         case ["DEL"] | ["DEL", "IF-LISTED"]:
             key.clear()
             return int(bool(key.type))
@@ -286,16 +286,15 @@ def _keys(step: Step, key: Key, words: list[str]) -> object:
             if step.unfinished and not step.is_transaction and key.choose.maybe():
                 return None  # The command has written the target, but has not removed the source.
             if step.conflicts != "none" and not step.now.surely_before(key.end) and key.choose.maybe():
-                return "OK"  # The source expired before its removal. A node with a slower clock still shows it.
+                return "OK"  # The source expired before RENAME could remove it, so a slower clock still shows it.
             _remove_moved(key)
             return "OK"
     raise ValueError(words)
 
 
 def _remove_moved(key: Key) -> None:
-    """Remove the source of a move. A hidden value of another type may stay: the removal then counts as a write to
-    that value, and restarts the bucket's `ttl`.
-    """
+    """Remove the source key of a RENAME. If the key also holds a hidden value of another type, that value may stay. The
+    removal then counts as a write to it, and restarts the bucket's `ttl`."""
     if key.hides_another_type and key.choose.maybe():
         for name in {fact.name for fact in key.facts()}:
             key.remove(key.type, name)
@@ -385,7 +384,8 @@ def _read(step: Step, key: Key, name: str) -> frozenset[Fact]:
 
 
 def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
-    """With `conflicts=none`, any change of a string is a new version, which an earlier context does not cover."""
+    """Return the facts that a write with this context replaces. That may be none if the string changed while the bucket
+    had `conflicts=none`, where every change is a new version."""
     seen = _context(step, name)[0]
     rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
     return frozenset() if rewritten and key.choose.maybe() else _read(step, key, name)

@@ -59,11 +59,11 @@ class Expiry(NamedTuple):
     """True if the key has its own TTL. False if it has the bucket's `ttl`, which every write restarts."""
     rank: int
     origin: int
-    """The write that created the value."""
+    """The number of the write that created the value."""
     saw: frozenset[int] = frozenset()
-    """The writes that the key had when it got this lifetime."""
+    """The numbers of the writes that the key contained when this lifetime was set."""
     bound: bool = False
-    """True if a string that a concurrent write has put in place of the value cannot inherit this lifetime."""
+    """True if this lifetime applies only to the value that its command saw, and not to a concurrent replacement."""
 
 
 class Fact(NamedTuple):
@@ -73,7 +73,7 @@ class Fact(NamedTuple):
     name: str
     """The field or member."""
     value: Any
-    """An `int` is an increment. Otherwise this is a text, the elements of a list, or an `Expiry`."""
+    """The fact's content: an increment (`int`), a string, the elements of a list, or an `Expiry`."""
     content_type: str
     at: Moment
 
@@ -92,9 +92,8 @@ class State(NamedTuple):
 
 
 def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
-    """Return the facts that have not expired. If a lifetime ends and no other lasts longer, all that was written
-    before its end is gone.
-    """
+    """Return the facts that have not expired. When the longest lifetime ends, all facts that were written before its
+    end expire."""
     lifetimes = lifetimes_in(facts)
     strings = any(is_text(fact) for fact in facts)
     for lifetime in sorted(lifetimes, key=lambda one: one.end, reverse=True):
@@ -122,9 +121,10 @@ def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list
     times = {fact.write: fact.at for fact in facts}
     late = {write: lifetime.end.is_before(at, choose) for write, at in times.items()}
     left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
-    # As with a delete, an increment that the command had not seen may still count if its counter is used again.
+    # An increment that was concurrent with the TTL command may survive the expiry, as it survives a delete, if its
+    # counter is incremented again afterwards.
     counting = {_run_of(fact) for fact in left if lifetime.own} - {None}
-    # The increment may be older than the value, unless it can belong to an earlier generation of the key.
+    # If the key has expired before, an increment from before the current value was created cannot survive.
     is_first = not any(other.end.surely_before(lifetime.since) for other in lifetimes_in(facts))
     unseen = [
         fact

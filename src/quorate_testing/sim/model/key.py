@@ -48,7 +48,7 @@ class Step:
     is_transaction: bool
     """True if the command changes all its keys or none."""
     inherits: bool
-    """True if a value that keeps the key's lifetime must also get concurrent changes of that lifetime."""
+    """True if this write keeps the key's TTL, and a concurrent TTL change must also apply to the value it writes."""
     binds_lifetime: bool
     """True if a change of the lifetime applies only to the value that the command has seen."""
     is_edit: Callable[[int], bool]
@@ -61,7 +61,7 @@ class Step:
     overruled: set[Fact]
     choose: Chooser
     drained: set[Fact] = field(default_factory=set)
-    """The increments in the replies of GETSET and GETDEL."""
+    """The increments that this command, a GETSET or GETDEL, has returned and reset."""
 
 
 class Key:
@@ -148,7 +148,7 @@ class Key:
         """Remove the value, or as much of it as a context covers."""
         gone = [fact for fact in self.all if covered(fact)]
         if self._step.unseen and any(map(self._is_recent_command, gone)) and self.choose.maybe():
-            # A value that this command has not seen may have inherited the lifetime.
+            # Keep the TTL, because a concurrent value that this command has not seen may have inherited it.
             gone = [fact for fact in gone if not self._is_recent_command(fact)]
         self._remove(gone)
         self.lifetime = None
@@ -200,15 +200,14 @@ class Key:
             self.add(LIFETIME, "", fact.value._replace(since=before.since))
 
     def restart_concurrent_ttl(self) -> None:
-        """Restart the bucket's `ttl` for a value that was created between the two steps of a removal, which counts
-        as a write to it.
-        """
+        """Optionally restart the bucket's `ttl`. A removal has two steps, and its second step counts as a write to any
+        value that was created in between."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
             self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, FROM_EXISTING_KEY, step.write))
 
     def _is_own(self, end: Moment | None) -> bool:
-        """True if `end` must be stored as the key's own. A bucket without a `ttl` need not store "never expires"."""
+        """True if `end` is stored as the key's own TTL. In a bucket without a `ttl`, "never" need not be stored."""
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
@@ -234,7 +233,7 @@ class Key:
                 self._bucket_end(), False, FROM_CREATION if recent and not self._step.alone else FROM_EXISTING_KEY
             )
         elif not self._step.alone:
-            # In case a concurrent delete removes the lifetime, but not this write.
+            # Copy the lifetime, so that this write keeps it if a concurrent delete removes the original.
             self.add(LIFETIME, "", self.lifetime._replace(rank=FROM_EXISTING_KEY, bound=False))
 
     def _replace_lifetime(self, end: Moment, own: bool, rank: int, bound: bool = False) -> None:
@@ -242,7 +241,7 @@ class Key:
         first_write = min([fact.at for fact in self.live], default=LONG_AGO)
         ended = [one for one in lifetimes_in(self.all) if since.surely_before(one.end) and one.end <= first_write]
         if ended and not self.choose.maybe():
-            since = first_write  # The writer had missed the expiry, so it has unknowingly recreated the key.
+            since = first_write  # The key had expired unnoticed by this writer, whose write recreated it.
         origin = self.lifetime.origin if self.lifetime else self._step.write
         self._remove([fact for fact in self.live if fact.type == LIFETIME])
         saw = frozenset(fact.write for fact in self.live)

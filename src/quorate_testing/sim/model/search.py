@@ -6,8 +6,8 @@
   others. Where operations do not overlap, this leaves one possibility.
 - While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it. In an
   `lww` bucket of one region, that holds for acknowledged APPENDs under any fault.
-- Of two GETDELs that return a value, one sees the other, under any fault and in any regions. Nor do two GETSETs or
-  GETDELs return the same increment.
+- Of two GETDELs that return a value, one sees the other, under any fault and in any regions. Two GETSETs or GETDELs
+  never return the same increment.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
 - A write with a context may be refused in two cases: the context is of a large collection whose counters may have
   grown, or it is from before the bucket left `conflicts=none` and the key may have changed. Such a context may also be
@@ -66,11 +66,11 @@ _LIFETIME_COMMANDS: Final = frozenset({"PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX
 
 @dataclass(slots=True)
 class Operation:
-    """Commands that take effect together."""
+    """One operation of a key's history: commands that take effect together."""
 
     commands: tuple[Command, ...]
     replies: list[object] | None = None
-    """None if the outcome is unknown, or if a watched transaction did not run."""
+    """The commands' replies. None if the outcome is unknown, or if a watched transaction did not run."""
     known: bool = True
     began_us: int = 0
     ended_us: int = 0
@@ -83,7 +83,7 @@ class Operation:
     ttls_ms: dict[str, int] = field(default_factory=dict)
     region: str = ""
     overlaps: bool = True
-    """False if fallbacks may have replaced replicas."""
+    """True if the operation's quorum overlaps all others. False if fallbacks may have stood in for replicas."""
     one_coordinator: bool = False
     """True if the cluster has one region and has had no fault, so one node coordinates all writes of the key."""
     one_region: bool = False
@@ -113,9 +113,8 @@ class Operation:
 
     @property
     def writes_first(self) -> bool:
-        """True if the operation first replaces the coordinator's own versions, and then those that the replicas
-        report.
-        """
+        """True for a write in two steps: it replaces the coordinator's own versions, and then the other versions that
+        the replicas report."""
         return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_expiry
 
     @property
@@ -155,7 +154,8 @@ def must_see(first: Operation, second: Operation) -> bool:
     if first.round > second.round or (first.round == second.round and first.ended_us > second.began_us):
         return False
     if first.uses_consensus and not first.known:
-        # The write may take effect until another write succeeds after its time limit, or the bucket changes.
+        # A write with an unknown outcome may take effect late: until its time limit has passed and another write has
+        # succeeded, or until the bucket leaves `conflicts=none`.
         if second.uses_consensus:
             return _replaces_all(second) and first.began_us + TIME_LIMIT_US <= second.began_us
         return first.round < second.round and "none" not in second.conflicts
@@ -194,15 +194,14 @@ def explain(history: Sequence[Operation]) -> Verdict:
         others = (_Search(parts, least_first=True), _Search(parts, forgets=True))
         is_explained = any(search.verdict().unexplained is None for search in others)
         return Verdict(True) if is_explained or _is_explained_before_conversions(parts) else verdict
-    # These stages are rarely needed, and make the search much wider.
+    # Last, allow partly applied writes. They are rarely needed, and make the search much wider.
     wider = _Search(parts, all_stages=True).verdict()
     return wider if wider.unexplained is None else verdict
 
 
 def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
-    """Try first with the bucket keeping `conflicts=none` until the end of the round that changes it. That search is
-    much smaller.
-    """
+    """True if the history can be explained by assuming that the bucket kept `conflicts=none` until the end of the round
+    that converts it. That search is much smaller."""
     if all(one.uses_consensus or one.conflicts[0] != "none" for one in history):
         return False
     decided = [replace(one, conflicts=("none",)) if one.conflicts[0] == "none" else one for one in history]
@@ -211,7 +210,7 @@ def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
 
 def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
     name, source, target, *_ = put.commands[0]
-    # A move removes its source only afterwards. GET fails on a collection, which is written in one step.
+    # A RENAME's first round only copies. The added GET excludes collections, which have no second round.
     copy = (("COPY", source, target, "REPLACE"), ("GET", source))
     first = replace(put, commands=copy if name in ("COPY", "RENAME") else put.commands, any_reply=True, name=object())
     return first, replace(put, follows=first)
@@ -224,8 +223,9 @@ def _takes(write: Operation, put: Operation) -> bool:
 
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
-    """True if `write` may be refused without effect. That needs a large collection with counters, of which one has
-    grown since the read, or whose version the coordinator may not find. A changed register also allows it."""
+    """True if `write` may be refused with `NO_TOTALS`. Either the key is a large collection with counters, and a
+    counter grew since the read or the coordinator may lack the version that was read. Or the read ran under
+    `conflicts=none`, and the key may have changed since."""
     read = write.follows
     if read is None or write.uses_consensus:
         return False
@@ -272,7 +272,7 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
     """Split an operation into its steps. In an always-writable bucket, other writes can come between the two steps of
     some commands.
 
-    An increment writes, and then replies with the sum of its replicas.
+    An increment first writes, and then reads the sum from its replicas for the reply.
     """
     (name, key, *arguments), *more = operation.commands
     reply = operation.replies[0] if operation.replies else None
@@ -289,7 +289,7 @@ def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation
 
 
 def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
-    """True if the value that `operation` writes must get concurrent changes of the lifetime that it keeps.
+    """True if `operation` keeps the key's TTL, and concurrent TTL changes must also apply to the value it writes.
 
     That is false if a concurrent write replaces the key, because it may remove such a change too. And of two concurrent
     changes of a string's lifetime, either may win.
@@ -354,7 +354,8 @@ class _Search:
             for round in {one.round for one in history}
         }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
-        # A write with a context is concurrent with all that came after its read, even before a change of `conflicts`.
+        # The rounds that have a write with a context. Such a write is concurrent with everything after its read, even
+        # with writes from before a change of `conflicts`.
         self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus}
         self._failed: set[tuple[int, State, _Recent, bool]] = set()
         self._steps = self._reached = 0
@@ -362,9 +363,8 @@ class _Search:
         self._longest_explanation: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
-        """Run the search. One bad guess can cost more than many fresh starts, so it restarts, and remembers its dead
-        ends.
-        """
+        """Run the search. One wrong guess can cost more than many restarts, so the search restarts when it is stuck,
+        and remembers its dead ends."""
         for attempt in range(ATTEMPTS_MAX):
             self._steps = self._reached = 0
             try:
@@ -374,7 +374,7 @@ class _Search:
             except _SearchLimitReached:
                 stuck = self._history[self._longest_explanation[1]].round
                 rounds = {one.round for one in self._history if one.round <= stuck and not one.reads_only}
-                # The bad guess may be in an earlier round: a copy of one of several values can stay unread for many
+                # Also reshuffle earlier rounds: a wrong guess about which sibling was copied can go unnoticed for many
                 # rounds.
                 for round in sorted(rounds)[-3 - attempt // 5 :]:
                     self._restarts[round] = self._restarts.get(round, 0) + 1
@@ -394,7 +394,7 @@ class _Search:
         common, recent = self._fold(done, common, recent)
         while (with_reads := self._with_reads(done, common, recent)) != done:
             done, unfolded = with_reads, recent
-            common, recent = self._fold(done, common, recent)  # The reads may have ended a round.
+            common, recent = self._fold(done, common, recent)  # These reads may have been the last of their round.
             if recent == unfolded:
                 break
         if not self._known_mask & ~done:
@@ -413,7 +413,7 @@ class _Search:
             return True
         for number, happens in self._next_writes(ready, done):
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
-            if serial:  # The bad guess may be a choice within a command, too.
+            if serial:  # Also shuffle the choices within the command, which may hold the wrong guess.
                 states = list(states)
                 # Without a new seed, the same order of writes would always get the same choice.
                 Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
@@ -443,10 +443,9 @@ class _Search:
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _intermediate_states(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
-        """Return the intermediate states of a write. It replaces the versions that it learns of from the replicas in a
-        second step. Until it is answered, other operations can see the first step alone. Its coordinator may have
-        missed any write of this round, even an acknowledged one.
-        """
+        """Return the states that a write passes through. Its first step replaces the coordinator's versions, and its
+        second those that the replicas report. Until the reply, other operations can see the first step alone. The
+        coordinator may have missed any write of this round, even an acknowledged one."""
         operation = self._history[number]
         removed = state.removed - common.removed
         if operation.uses_consensus or not removed:
@@ -472,8 +471,8 @@ class _Search:
     def _with_missed_lifetimes(
         self, number: int, stages: tuple[State, ...], common: State, recent: _Recent
     ) -> tuple[State, ...]:
-        """An addition that recreates a key may learn of the concurrent removal only from the replicas. Its first step
-        then keeps the lifetime of the removed key, and its second step drops that before the reply."""
+        """Add the first step of a command such as SADD that recreates a key before its coordinator has seen the
+        removal. That step keeps the removed key's TTL, and the second step drops the TTL before the reply."""
         operation = self._history[number]
         (name, key, *_), *more = operation.commands
         if not stages or more or operation.uses_consensus or name not in _ADDITIONS:

@@ -44,7 +44,7 @@ SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario co
 def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
         if message.entries and not tail.has(message.entries[-1].ballot):
-            tail.promised = message.term  # Other messages would only fail a check of the group's log.
+            tail.promised = message.term  # With other messages, the bug would only trip the log's own check.
         return bool(genuine(self, member, message, tail, age_ms))
 
     genuine = patches.replace(Follower, "on_accept", on_accept)

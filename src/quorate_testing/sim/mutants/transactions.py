@@ -1,4 +1,4 @@
-"""Planted bugs in transactions on several keys: intents, the commit, marks, recovery and backups."""
+"""Planted bugs in transactions on several keys: intents, commit records, recovery and backups."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ class Link:
         self._last_arrival_us = 0
         self.blocked = False
         self.generation = 0
-        """Counts the times that the link was blocked, so that a timer can tell whether its own block has ended."""
+        """Counts the times that the link was blocked, so that a timer from an earlier block can be ignored."""
         self.recover()
 
     def recover(self) -> None:

@@ -1,4 +1,4 @@
-"""The simulated network: what TCP does to messages between nodes, and worse.
+"""The simulated network: it delivers messages between nodes, with TCP's faults and some harsher ones.
 
 Each direction of a link can delay, lose, duplicate, reorder or block frames. Loss and duplication on a live connection
 are harsher than TCP, but a full buffer or a retry looks the same to a node.
@@ -82,7 +82,7 @@ class Network:
         return self._transports[member]
 
     def wants_peers(self, member: int) -> None:
-        """Start connecting `member` to the peers that its transport now lists, as far as their machines exist."""
+        """Start connecting `member` to the peers that its transport now lists, if their machines exist."""
         peers = self._transports[member].peers
         for peer, transport in self._transports.items():
             if peer in peers or member in transport.peers:

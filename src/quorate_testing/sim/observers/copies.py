@@ -144,8 +144,8 @@ class Copies:
                 if (member != victim or not wiped) and member not in absent:
                     clocks = self._clocks_without(member, stored_key, *unsynced[member], (victim, *lost_too))
                     (kept if self._region_of(member) == region else elsewhere).extend(clocks)
-            # A region must keep the events that it has, for its own readers. Events that it still lacks may be
-            # elsewhere.
+            # An event that the victim holds must survive in the victim's region, for the readers there. Any other event
+            # may survive in any region.
             held = join(self.clock_on_disk(victim, stored_key), self.hinted_clock(victim, stored_key, victim))
             for dot in acked.items():
                 if not any(covers(clock, dot) for clock in kept) and (
@@ -182,7 +182,7 @@ class Copies:
         disk = self._disks[member]
         clocks: list[VersionVector] = []
         if not disk.values[Space.HINTS]:
-            return clocks  # The common case, and this runs at every acknowledgement.
+            return clocks  # A fast path, because this runs at every acknowledgement.
         for home in self._disks:
             key = hint_key(home, stored_key)
             if key in disk.values[Space.HINTS] and (not region or home in self._keepers(stored_key, region)):

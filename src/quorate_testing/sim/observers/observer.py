@@ -66,7 +66,7 @@ class Observer:
         return observe
 
     def _on_record_changed(self, member: int, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """A record was written, or removed (`new` None)."""
+        """Handle the write of a record, or its removal if `new` is None."""
         tombstones = self.tombstones
         if new is None:
             before = readable_record(key, old)
@@ -92,7 +92,7 @@ class Observer:
             tombstones.shrunk(member, key, before, after, replaced)
 
     def _on_hint_changed(self, member: int, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """A hint was written, or removed (`new` None)."""
+        """Handle the write of a hint, or its removal if `new` is None."""
         home, key = split_hint_key(stored_key)
         hint = readable_hint(stored_key, old)
         before = hinted_clock(hint)
@@ -130,7 +130,7 @@ class Observer:
             acked[actor] = max(acked.get(actor, 0), counter)
 
     def acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
-        """Record the acknowledgement of a write of elements, which covers its coordinator's whole clock."""
+        """Record an acknowledged write to a counter or collection. It promises its coordinator's whole clock."""
         self._acked_clocks[key] = join(self._acked_clocks.get(key, {}), clock)
 
     def collected(self, key: bytes, clock: VersionVector) -> None:
@@ -187,8 +187,8 @@ def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
     """Return the clock that the coordinator of `dot` certainly had: the events that its first record covers but does
     not contain.
 
-    The disk's previous state is too old, because events from the same turn are in the same batch. Siblings beside `dot`
-    may have arrived after it.
+    The disk's previous record is no substitute: it lacks the events that were stored in the same batch. Siblings beside
+    `dot` may have arrived after it.
     """
     seen = dict(record.clock)
     seen[dot[0]] = dot[1] - 1

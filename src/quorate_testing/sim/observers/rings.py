@@ -168,9 +168,8 @@ class Rings:
         return list(found)
 
     def targets(self, home: int, stored_key: bytes, region: str) -> list[list[int]]:
-        """Return the members that must receive a hint for the replica `home`, held in `region`: that replica, or
-        else the other replicas of its region. Any one of the lists is enough. Every recent ring contributes its own.
-        """
+        """Return the groups of members that may receive a hint for the replica `home`, held in `region`: that replica,
+        or its region's other replicas, in any recent ring. One whole group must have the hint."""
         found: list[list[int]] = []
         for known in self.recent():
             regions = known.replicas_by_region(stored_key, region)
@@ -183,7 +182,7 @@ class Rings:
                 found.append([home])
             elif len(regions) == 1:
                 found.append(list(regions[0]))
-            else:  # One replica in each region, which forwards it to the others.
+            else:  # One replica in each region suffices: it forwards the hint to the others.
                 found += [list(chosen) for chosen in product(*regions)]
         return found
 

@@ -41,8 +41,8 @@ def _operation_ids(sibling: Sibling) -> tuple[int, int]:
 
 
 def _siblings_as_read(record: Record) -> list[Sibling]:
-    """Return the siblings with the expiry that readers see. A later value without a context shortens an earlier
-    one's."""
+    """Return the siblings with the expiry that readers see. A later put without a context can shorten an earlier
+    sibling's expiry."""
     shown = {sibling.dot: sibling for sibling in live_siblings(record, 0)}
     return [shown.get(sibling.dot, sibling) for sibling in record.siblings]
 
@@ -113,13 +113,13 @@ class CollectedTombstones:
         horizon_ms = self._horizon_ms()
         alive = any(not 0 < dead_since_ms(sibling) <= horizon_ms for sibling in gone)
         if alive and winner(old.siblings).dot in kept and self.last_write_wins(key):
-            return  # A conflict was resolved: the bucket had kept siblings, or a fallback had merged hints.
+            return  # Last-write-wins resolved siblings from before a conversion, or from a fallback's hints.
         is_settled = new is not None and self.last_write_wins(key) and _is_conflict_resolution(old, new)
         buried = self.siblings.setdefault(key, {})
         known = [one for one in gone if 0 < dead_since_ms(one) <= horizon_ms]
         known += new.siblings if new is not None else []
         ended = {operation for one in known for operation in (one.operation, *one.ends) if operation}
-        """Operation ids of writes that have another surviving or dead version, which is the one that readers saw."""
+        """The operation ids of writes that a kept or long-dead sibling supersedes. Their copies may be dropped."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_operation_ids(sibling)):
@@ -136,7 +136,7 @@ class CollectedTombstones:
             self._removed(member, key, old.clock)
 
     def _is_dead(self, record: Record) -> bool:
-        """True if each write in the record has an attempt that has been dead for long enough to be collected."""
+        """True if each sibling has been dead long enough to be collected, or is superseded by one that has."""
         horizon_ms = self._horizon_ms()
         siblings = _siblings_as_read(record)
         dead = [sibling for sibling in siblings if 0 < dead_since_ms(sibling) <= horizon_ms]
@@ -171,7 +171,7 @@ class CollectedTombstones:
         """Check the removal of a record by a member that is no longer its replica."""
         if bucket_of_storage_key(key) == BUCKET_REGISTERS:
             return  # The record may have held an undecided write. `check_registers` covers the decided ones.
-        # The member may have checked under the previous ring. New replicas get the record from the others.
+        # Accept any recent ring: the member may have used an older one, whose replicas pass the record to new ones.
         late = self.recent_replicas(member, key)
         lacking = [self._replicas_lacking(member, key, old.clock, write_replicas) for write_replicas in late]
         minorities = [(len(write_replicas) - 1) // 2 if self.has_left(member) else 0 for write_replicas in late]

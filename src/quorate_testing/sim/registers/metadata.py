@@ -72,12 +72,12 @@ class OperatorLog:
         self._beginnings = dict(beginnings or {})
         self.orders: list[Order] = []
         self.observations: list[tuple[str, Operation]] = []
-        """Each observation is (register, a read of it or the end of a plan)."""
+        """(register, operation) for each observed read of a register, and for each end of a plan."""
         self._retried_orders: dict[int, bool] = {}
         self._newest_us = 0
         self._plan: str | None = None
         self._seen_plans: dict[Value, bool] = {}
-        """Every plan that a newest ring has shown."""
+        """Every plan that has appeared in a decided ring."""
 
     def record_request(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
         """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`. `by` names the

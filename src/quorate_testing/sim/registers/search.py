@@ -53,7 +53,7 @@ def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> Reg
     `ValueError` as `history.constraining_operations` does."""
     said = constraining_operations(operations)
     noticed = _ObservedValues(said)
-    # An increment may lead to an observed value from only some values. The search finds out which.
+    # Keep all increments: whether one leads to an observed value depends on the value that it starts from.
     kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be(one.value)]
     return _Search(kept, noticed, states_max).run()
 
@@ -87,7 +87,7 @@ class _Search:
         self._observed_values = noticed
         self._states_max = states_max
         self._needed = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
-        """The operations that have to be done, as a bitmask."""
+        """A bitmask of the operations that succeeded, which every linearization must include."""
         self._visited_states: set[tuple[int, Value]] = set()
         self._longest = -1
         self._longest_state: tuple[int, Value] = (0, None)
@@ -142,8 +142,8 @@ class _Search:
         while True:
             before = done
             candidates = [(index, self._operations[index]) for index in self._candidates(done)]
-            # An unknown operation with a time bound may have to come first. If it never happens, this one is tried
-            # later.
+            # An operation with an unknown outcome and a deadline may have to come first. So leave the reads that began
+            # after its deadline to the main search.
             least_us = min((one.ends_us for _, one in candidates if one.outcome == UNKNOWN), default=NEVER_US)
             for index, operation in candidates:
                 quiet = operation.kind != WRITE and not isinstance(operation.expected, Expected)

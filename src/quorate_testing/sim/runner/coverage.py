@@ -75,7 +75,7 @@ EXPECTED_STATES: dict[str, tuple[str, ...]] = {
 """For each state, the counters that show it. One of them must be above zero."""
 
 PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
-"""Counters that rise in every healthy cluster."""
+"""Counters that rise in every healthy cluster, so they do not show that a fault had any effect."""
 _TABLE_COUNTERS = (
     "PutItem",
     "UpdateItem",

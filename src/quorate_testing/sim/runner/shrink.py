@@ -133,7 +133,7 @@ class Shrinker:
             left = list(self.outcome.occurred)
             parts = min(parts, len(left))
             chunks = [left[len(left) * i // parts : len(left) * (i + 1) // parts] for i in range(parts)]
-            # Skip the last faults first, because most of a run comes after the damage.
+            # Skip the last faults first, because most of them come after the failure's cause.
             candidates = [self._options_skipping(chunk) for chunk in reversed(chunks)]
             if self._first_failing(candidates) < 0:
                 if parts == len(left):

@@ -170,8 +170,8 @@ class Dispatcher:
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def region_of(self, client: int) -> str:
-        """Return a client's region. A client stays there while the region has members. A third move to a region that
-        joins."""
+        """Return a client's region. A client stays there while the region has members. When a new region joins, a third
+        of the clients move there."""
         if not self.cluster.layout.regions:
             return ""
         served = {one.own.region: True for one in self.cluster.machines.values() if one.served and not one.is_removed}
@@ -188,9 +188,9 @@ class Dispatcher:
         return self.cluster.machines[replicas[0]].own.region
 
     def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:
-        """Return the region whose replicas have an acknowledged write. `node` may have adopted a newer ring since it
-        forwarded the write. A retry in another region stores the first attempt's event there, and adds none of its
-        own."""
+        """Return the region whose replicas stored an acknowledged write. That may not be the region that `node` uses
+        now, if it has adopted a newer ring. A retry in another region stores the first attempt's event there, so the
+        dot alone does not identify the region."""
         served = self.served_by(node, entry.storage_key)
         dots = self.cluster.observer.acked_dots(entry, clock)
         count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)
@@ -266,7 +266,7 @@ class Dispatcher:
             elif isinstance(request, ExpiryRequest):
                 store.change_expiry(request, reply)
             elif loop.now_us - attempt.invoked_us > request.timeout_ms * 1000:
-                # The real server does the same, because the Python clients send each write with a timestamp.
+                # The real server refuses late writes too, by the timestamp that the Python clients send.
                 reply(Failure("unavailable", "the write was in flight for longer than its time limit"))
             else:
                 store.put(request, reply)
@@ -289,7 +289,7 @@ class Dispatcher:
         observer.acknowledged(entry, clock)
         dots = observer.acked_dots(entry, clock)
         if dots and not self.history.lost_since(entry.storage_key, invoked_us):
-            # If the region has left, its former replicas count: other regions get its writes a little later.
+            # If the write's region has left, count its former replicas: other regions receive the write later.
             quorum = entry.w >= self.cluster.defaults.w and entry.region in self.cluster.rings.newest.joints
             count = self.cluster.copies.count
             copies = max(count(entry.storage_key, dot, entry.strict, quorum, entry.region) for dot in dots)

@@ -222,7 +222,7 @@ def check_elements(
     for key, record in finals.items():
         result = got(record, 0, 0)
         read = ElementReadEntry(key, NEVER_US - 1, NEVER_US, *state_of_read(split_storage_key(key)[2], result))
-        # A remove on replicas that have lost the member does not cover it, so another replica brings it back.
+        # After a data loss, a remove may miss the member, and another replica may then restore it.
         knowing = strict and not history.lost_since(key, 0)
         violations += _check_read(read, elements.by_key.get(key, []), knowing, "in the end")
     for read in elements.reads if strict else []:

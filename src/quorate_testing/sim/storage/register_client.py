@@ -86,7 +86,7 @@ def value_of(result: GetResult) -> Value:
 
 
 class Load(Protocol):
-    """What a `RegisterClient` needs: the simulator's workload, or that of real processes (`trials.registers`)."""
+    """The workload that a `RegisterClient` belongs to: simulated, or on real processes (`trials.registers`)."""
 
     registers: RegisterHistory
     issuing: bool
@@ -265,8 +265,8 @@ def _condition_holds(condition: int, expected: Value, found: Value) -> bool:
 
 
 def _as_failed_condition(operation: Operation) -> Operation:
-    """Return the operation for a refused write whose reply shows a value that meets its condition. An earlier attempt
-    then found another value, and the node must repeat that attempt's refusal."""
+    """Return the operation for a write that was refused although the returned value meets its condition. That happens
+    when a retry repeats the refusal of an earlier attempt, which found another value."""
     if operation.expected is SOMETHING:
         return replace(operation, kind=READ, value=None, outcome=OK)
     return replace(operation, outcome=OK, swapped=False)

@@ -110,7 +110,7 @@ class RunChecker:
             for number in self._cluster.awaited_members()
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
-            # A register's record is only ever collected whole.
+            # A `conflicts=none` record is collected only whole, so not while it has elements.
             and not (record.elements and bucket_of_storage_key(key) == BUCKET_REGISTERS)
             and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
         ]
@@ -218,7 +218,7 @@ class RunChecker:
         cluster, history, choices = self._cluster, self._workload.history, self._choices
         buckets = set(choices.strict_buckets) & set(choices.last_write_wins)
         if choices.layout.regions:
-            buckets.clear()  # Each region has a register of its own.
+            buckets.clear()  # Keys are not linearizable across regions, so measure none.
         keys = [key for key in finals if bucket_of_storage_key(key) in buckets]
         quorum = cluster.defaults.n // 2 + 1
         measured = measure_registers(history, keys, self._observer, quorum, cluster.tombstones)

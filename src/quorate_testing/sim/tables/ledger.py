@@ -5,7 +5,7 @@
 | bank | Transfers keep the sum of the accounts. |
 | once | An append is in its list once if it was acknowledged, never if it was refused, and never twice. |
 | index | A query finds a write that was acknowledged. In the end, every index equals a scan. |
-| stream, feed | The copy that a reader has built from it equals a scan. |
+| stream, feed | A copy of the table that a reader has built from the stream or feed equals a scan. |
 """
 
 from __future__ import annotations
@@ -172,9 +172,8 @@ class Ledger:
         return await self._feed.read(rng) and has_all
 
     async def audit(self, rng: SeededRng) -> bool:
-        """Compare all indexes and copies with a scan. Returns False if a read failed, or an abandoned attempt
-        changed the table.
-        """
+        """Compare all indexes and copies with a scan. Returns False if a read failed, or a timed-out request changed
+        the table during the comparison."""
         scanned = await self._scan(rng)
         if scanned is None or not await self.follow(rng):
             return False

@@ -109,9 +109,8 @@ class Appends:
 
 
 def _history_for_backup(transaction: Transaction, began_us: int) -> Transaction:
-    """Adapt the history to a backup, which has every write acknowledged before it began, and all or nothing of each
-    other transaction.
-    """
+    """Return a transaction as a backup must show it. A backup has every write that was acknowledged before it began,
+    and all or nothing of each other transaction."""
     if transaction.outcome in (OK, FAILED) and transaction.ended_us < began_us:
         return transaction
     appends = [Append(step.key, step.element) for step in transaction.steps if isinstance(step, Append)]

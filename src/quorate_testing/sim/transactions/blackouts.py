@@ -78,7 +78,8 @@ class Blackouts:
         if not self._can_cut_power():
             return
         rng, present = fault.rng, self._cluster.present_machines()
-        if (marked := members_with_needed_commit_records(self._cluster)) and rng.chance(0.6):  # The worst case.
+        # The worst case: commit records survive, and all other disks lose their unsynced writes.
+        if (marked := members_with_needed_commit_records(self._cluster)) and rng.chance(0.6):
             spread_ms, losses = 0.0, {number: "none" if number in marked else "all" for number in present}
         else:
             victims = rng.sample(present, rng.choice((len(present), len(present) // 2 + 1)))

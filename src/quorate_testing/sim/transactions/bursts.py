@@ -57,7 +57,7 @@ class Bursts(ABC):
 
     @abstractmethod
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        """Begin a turn at a node that is ready. It counts in `turns_in_flight`."""
+        """Begin one client's turn at a node that is ready, and count it in `turns_in_flight`."""
 
     @abstractmethod
     def touch(self, key: str, rng: SeededRng) -> None:

@@ -1,7 +1,7 @@
 """Injects faults at the coordinator of a transaction, between two of its steps.
 
 Faults at random times almost never hit the milliseconds of a commit. These faults come a random number of callbacks
-after a request arrives, or when its intents or its commit mark appear. A paused or partitioned coordinator is the
+after a request arrives, or when its intents or its commit record appear. A paused or partitioned coordinator is the
 harder case, because it continues after other nodes have aborted its transaction.
 """
 

@@ -17,7 +17,7 @@ Dialogue = Generator[Sequence[Words] | float, list[Any], T]
 """Yields a pipeline, or a pause in milliseconds, on one connection. A reply that never came is `LOST`."""
 
 BUCKETS: Final = ("locks", "ledger")
-"""Both have `conflicts=none`. The simulated operator changes n of the first."""
+"""The workload's two buckets, both with `conflicts=none`. The simulated operator changes n of the first."""
 YEAR_S: Final = 365 * 86_400
 """A TTL that outlasts every run."""
 LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")

@@ -1,4 +1,4 @@
-"""Finds the intents and commit marks of unfinished transactions in a simulated cluster."""
+"""Finds the intents and commit records of unfinished transactions in a simulated cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ AFTER_COMMIT: Final = "after the commit"
 
 
 def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
-    """Return (member, storage key, intent and marks) for each key with an unfinished transaction."""
+    """Return (member, storage key, intent and commit records) for each key with an unfinished transaction."""
     found = []
     for number in cluster.present_machines():
         for key, stored in cluster.machines[number].disk.values[Space.DATA].items():
@@ -38,7 +38,7 @@ def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
 
 
 def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
-    """The members that have the mark of a transaction whose writes are still intents."""
+    """Return the members that hold the commit record of a transaction whose intents are still unresolved."""
     intents = {one.intent.transaction for _, one in _open(cluster) if one.intent and one.intent.write}
     return [
         number
@@ -64,8 +64,8 @@ def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
 
 
 def progress(cluster: Cluster, coordinator: int) -> str:
-    """Return the furthest step that a transaction of `coordinator` has reached. A commit mark does not name its
-    owner."""
+    """Return the furthest step that a transaction of `coordinator` has reached. Commit records do not name their
+    coordinator, so without intents any of them counts."""
     pending = [one for _, one in _open(cluster)]
     commit_records = {mark.transaction for one in pending for mark in one.commit_records}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}

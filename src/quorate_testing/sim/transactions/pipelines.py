@@ -28,7 +28,7 @@ class Chain:
     ended_us: int = 0
     outcomes: list[Outcome] = field(default_factory=lambda: [UNKNOWN] * LENGTH)
     overtaken: set[str] = field(default_factory=set)
-    """The keys that a reader has found absent after it had found a later one."""
+    """The keys that a reader has found absent although it had already found a later key of the chain."""
 
 
 class Pipelines:

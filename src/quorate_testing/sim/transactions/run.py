@@ -33,7 +33,7 @@ class TransactionSimulation(Phases[Load]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         super().__init__(seed, options, transcript, partial(Load, features=options.features))
         self._has_blackouts = BLACKOUT in options.faults
-        # A backup may hold writes that a later blackout destroys.
+        # No backups with blackouts: a backup may hold writes that a later blackout destroys.
         self._backs_up = self._has_feature(BACKUP) and not self._has_blackouts
         self._backups: list[BackupRun] = []
 
@@ -51,7 +51,7 @@ class TransactionSimulation(Phases[Load]):
         for scenario in self.load.scenarios:
             if not self._run_dialogue_and_wait(scenario.set_up()):
                 raise Stuck(f"a healthy cluster failed to write {scenario.keys}")
-        if self._choices.next_day:  # The first tombstones are collected while transactions use their keys.
+        if self._choices.next_day:  # Skip days, so that tombstones are collected while their keys are in use.
             self.cluster.pass_days(2 * self.cluster.options.grace_ms)
 
     def _create_buckets(self, suffix: str) -> None:
@@ -67,7 +67,7 @@ class TransactionSimulation(Phases[Load]):
 
     def _schedule_backups(self) -> None:
         seconds = self.options.seconds
-        # A backup at a random time rarely finds the intents of a committed transaction.
+        # Also back up just after a commit, because a backup at a random time rarely finds committed intents.
         if BACKUP in self.options.features:
             self._deaths.on_struck_after_commit = lambda act: self._backups.append(BackupRun(self._faults.scene, act))
         for number in range(1, 1 + max(1, int(seconds / BACKUP_INTERVAL_S))):
@@ -77,7 +77,7 @@ class TransactionSimulation(Phases[Load]):
     def _allow_blackouts(self) -> None:
         self._faults.leave_out(BLACKOUT)
         blackouts, usual = Blackouts(self._faults, self.load.table), self.load.on_transaction
-        # Some scenarios start with a write of one key, which must survive.
+        # Flush the disks: some scenarios start with a single-key write that must survive a blackout.
         for machine in self.cluster.machines.values():
             machine.disk.write_back()
 
@@ -88,7 +88,7 @@ class TransactionSimulation(Phases[Load]):
         self.load.on_transaction = on_transaction
 
     def _begin_backup(self, name: str) -> None:
-        """Start a backup with the next transaction, so that some are in progress."""
+        """Start a backup when the next transaction arrives, so that it overlaps transactions in progress."""
         scene, usual = self._faults.scene, self._deaths.on_transaction
 
         def begin(number: int) -> None:
@@ -102,7 +102,7 @@ class TransactionSimulation(Phases[Load]):
     def _heal(self) -> None:
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
         converted = self._rng.choice(BUCKETS)
-        if self._has_feature(CONVERSION):  # The faults have just ended, so intents and marks are left.
+        if self._has_feature(CONVERSION):  # Convert now, while the faults' unfinished transactions remain.
             for conflicts in ("lww", "none"):
                 self._faults.scene.trace_action(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
@@ -122,9 +122,8 @@ class TransactionSimulation(Phases[Load]):
             self._lose_all_but_one_member()
 
     def _lose_all_but_one_member(self) -> None:
-        """Let one member miss the first transaction of new buckets and receive only some of its effects. Then lose
-        all other members.
-        """
+        """Cut off one member during the first transaction in new buckets, and reconnect it briefly, so that it may have
+        only part of the writes. Then destroy all other members."""
         cluster, rng, keys = self.cluster, self._rng, spread_keys("late", 6)
         self._create_buckets(LAST)
         survivor, *lost = rng.sample(cluster.awaited_members(), len(cluster.awaited_members()))
@@ -142,7 +141,8 @@ class TransactionSimulation(Phases[Load]):
         self._force(survivor, lost, [key.replace(":", f"{LAST}:") for key in keys])
 
     def _force(self, survivor: int, lost: list[int], keys: list[str]) -> None:
-        """Delete all other buckets. The force must be refused, or leave all of `keys` or none."""
+        """Force out the `lost` members, after deleting all other buckets. The force must be refused, or else leave
+        either all of `keys` or none."""
         cluster, replies = self.cluster, list[Admin | Failure]()
         for number in lost:
             cluster.machines[number].is_removed = cluster.copies.removed_members[number] = True

@@ -60,7 +60,7 @@ class _List:
     """The history of one key. Transactions are identified by their index in the history."""
 
     order: tuple[int, ...] = ()
-    """The longest read."""
+    """The list's elements in order, taken from its longest read."""
     writers: dict[int, int] = field(default_factory=dict)
     """Element → the transaction that appended it."""
     reads: list[tuple[int, tuple[int, ...]]] = field(default_factory=list)
