@@ -58,8 +58,8 @@ def matching(wildcards: Iterable[bytes], names: Iterable[bytes]) -> list[bytes]:
 
 def prefix_lengths(names: Iterable[bytes]) -> list[int]:
     """The lengths of the prefixes of the wildcards among `names`, longest first."""
-    lengths = {len(name) - len(_WILDCARD_SUFFIX) for name in names if name.endswith(_WILDCARD_SUFFIX)}
-    return sorted(lengths, reverse=True)
+    distinct = {len(name) - len(_WILDCARD_SUFFIX) for name in names if name.endswith(_WILDCARD_SUFFIX)}
+    return sorted(distinct, reverse=True)
 
 
 def inherited(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:

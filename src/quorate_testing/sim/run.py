@@ -165,7 +165,7 @@ class Simulation:
             keyspace,
             availability,
             clients=choices.clients,
-            ttl_clients=choices.all_replicas,
+            ttl_clients=choices.ttl_clients,
             cell_clients=choices.cell_clients,
             register_clients=choices.register_clients,
         )

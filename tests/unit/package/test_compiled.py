@@ -125,3 +125,11 @@ def test_a_process_that_started_without_a_compiled_build_does_not_load_one_later
         "import quorate.one; print(quorate.one.__file__)"
     )
     assert package.run(program).stdout.splitlines() == [str(package.path / "one.py")]
+
+
+@pytest.mark.extended
+def test_no_compiled_coroutine_waits_while_it_handles_an_exception() -> None:
+    """mypyc corrupts the thread's exception state if such a coroutine is closed."""
+    handlers = [(file, node) for file in MODULES for node in ast.walk(tree(file)) if type(node) is ast.ExceptHandler]
+    waits = (ast.Await, ast.Yield, ast.YieldFrom)
+    assert [(file, one.lineno) for file, node in handlers for one in ast.walk(node) if isinstance(one, waits)] == []

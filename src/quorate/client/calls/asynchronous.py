@@ -295,7 +295,7 @@ class Session:
                     pause_ms = pauses.next_ms(now_ms(), error.retry_after_ms if isinstance(error, Overloaded) else 0)
                     if not pause_ms:
                         raise
-                    await asyncio.sleep(pause_ms / 1000)
+                await asyncio.sleep(pause_ms / 1000)
         finally:
             for node in seeds:
                 node.retire()
@@ -361,10 +361,13 @@ class AsyncCalls:
         """Fetch the ring from the first seed that responds. Raises `Unavailable` or `CallerError`."""
         try:
             await self._session.connect(self.timeout_ms)
-        except BaseException:
-            await self.close()
-            raise
-        self._session.wake_housekeeping()
+        except BaseException as error:
+            failure = error
+        else:
+            self._session.wake_housekeeping()
+            return
+        await self.close()
+        raise failure
 
     @property
     def cluster_id(self) -> str:

@@ -106,7 +106,7 @@ def check_no_loss(
         for ack in write.acks if write.w >= w_min else []:
             dots = observer.acked_dots(write, ack.clock)
             if not dots:
-                lost = _replaced_before_stored(
+                lost = _is_unstored_write_lost(
                     ack.clock, final, beatable or any(other.context is None for other in writes)
                 )
             else:
@@ -133,7 +133,7 @@ def _may_have_acted(write: WriteEntry, final: Record, observer: Observer) -> boo
     return not dots or any(covers(final.clock, dot) for dot in dots)
 
 
-def _replaced_before_stored(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
+def _is_unstored_write_lost(acked: VersionVector, final: Record, may_be_unseen: bool) -> bool:
     """True if an acknowledged write that never reached a disk counts as lost.
 
     It is not lost if a put without a context or last-write-wins may have replaced it in its coordinator's memory

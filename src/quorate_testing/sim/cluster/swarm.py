@@ -69,7 +69,7 @@ class Choices(msgspec.Struct, frozen=True):
     skewed: bool
     """True if some keys are used more often than others."""
     large_values: bool
-    all_replicas: int
+    ttl_clients: int
     """Number of clients that change TTLs."""
     layout: Layout
     cell_clients: int = 0
@@ -127,7 +127,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
         clients=options.clients or clients,
         skewed=of_clients.chance(0.3),
         large_values=of_clients.chance(0.25),
-        all_replicas=int(of_clients.chance(0.4)),
+        ttl_clients=int(of_clients.chance(0.4)),
         layout=layout,
         cell_clients=options.cell_clients or cell_clients,
         register_clients=options.register_clients,
