@@ -214,7 +214,7 @@ def test_the_check_catches_an_acknowledgement_after_a_disk_failure(monkeypatch: 
     bench = QuietSimulation()
     bench.cluster.machines[1].disk.fail_with(StorageError("EIO"), SYNCS)
     bench.put(2)
-    assert "said" in bench.simulation.fence_check.violations[0].message
+    assert "after its disk had failed" in bench.simulation.fence_check.violations[0].message
 
 
 @pytest.mark.slow

@@ -44,6 +44,7 @@ class Ahead:
         self.last = 0
         """The number of the last log entry whose records have been added to `waiting` or `stored`."""
         self.waiting: dict[bytes, bytes] = {}
+        """Newest first, so that `popitem` stores them in the order of the log."""
         self.stored: dict[bytes, bytes] = {}
         self.appended = 0
         """How many records were appended to the log since `TailStore.store_ahead` last stored any."""

@@ -243,7 +243,8 @@ class TailStore:
             return
         count, ahead.appended = 2 * ahead.appended, 0
         if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _AHEAD_KEYS_MIN:
-            ahead.waiting, ahead.last = tail.records(max(tail.applied, ahead.last), tail.stable), tail.stable
+            records = tail.records(max(tail.applied, ahead.last), tail.stable)
+            ahead.waiting, ahead.last = dict(reversed(records.items())), tail.stable
         # Storing a watched key runs a callback that may apply the tail, which replaces `tail.ahead`.
         while count and ahead.waiting and ahead is tail.ahead:
             key, body = ahead.waiting.popitem()

@@ -333,12 +333,14 @@ def short_commands_on_the_thread(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return found
 
 
+@pytest.mark.sources
 def test_most_short_commands_of_a_long_script_need_no_switch_of_threads(short_commands_on_the_thread) -> None:
     client = Clients(1).client()
     assert answer(client, "EVAL", f"for _ = 1, 1e5 do end {COUNT} return redis.call('GET', KEYS[1])", 1, "n") == b"300"
     assert 200 < sum(short_commands_on_the_thread) < 300
 
 
+@pytest.mark.sources
 @pytest.mark.usefixtures("short_commands_on_the_thread")
 @pytest.mark.parametrize(("keys_max", "bytes_max"), [(20, 1_000_000), (1_000, 2_000)])
 def test_short_commands_of_a_long_script_count_towards_the_transaction_limits(keys_max: int, bytes_max: int) -> None:
