@@ -205,8 +205,9 @@ class ColdRequests(Component):
         return rows
 
     def _needs_of_group(self, member: int, message: GroupMessage) -> _Needs:
-        """Return the lanes and rows that a replica group's message waits for. A voter reads a key only when it applies
-        the key's log entry, so this prefetches the key as soon as the entry arrives."""
+        """Return the queues in which a replica group's message waits, and the rows that it needs. A voter reads a key
+        only when it applies the key's log entry, so the key is prefetched as soon as the entry arrives.
+        """
         entries = message.entries if isinstance(message, Accept | Promise) else []
         records = [pair for entry in entries for pair in entry.records.items()]
         self._cold.records([key for key, _ in records], writes=True).start(lambda _: None)

@@ -53,7 +53,9 @@ class ExtendedReplica(Replica):
         self._storage = node.storage
         self._contests = ConflictReplies(node.ports, node.storage.pages)
         self._early_results: dict[int, EarlyResult] = {}
-        """The latest early result from each coordinator, kept until the write that it belongs to arrives."""
+        """The latest client reply that each coordinator has sent in advance, kept until the write that it belongs to
+        arrives.
+        """
         self._on_conflict: CommitCallback = self._report_conflict
 
     def handlers(self) -> dict[type, Handler]:
@@ -222,8 +224,9 @@ class ExtendedReplica(Replica):
         return key in self._storage.registers.syncing
 
     def _send_record(self, member: int, key: bytes, reply: ReadReply) -> None:
-        """Send the record. If it is a register that is being fsynced, wait for that first: the reader treats the reply
-        as a consensus vote, which must survive a power failure."""
+        """Send the record. If it belongs to a `conflicts=none` key and is being fsynced, wait for that first: the
+        reader treats the reply as a consensus vote, which must survive a power failure.
+        """
         if self.awaits_sync(key):
             self._storage.commits.wait(True, self._on_synced, (member, reply))
         else:

@@ -45,7 +45,7 @@ class Witnesses:
 def witnesses_of(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """The `Witnesses` for a removal, or None if the normal write quorum is enough."""
+    """Return a counter for the true replicas that must store a removal, or None if the write quorum is enough."""
     if request.strict or bucket.is_strict(placement):
         return None
     witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))

@@ -1,4 +1,4 @@
-"""The base class of a node's components: the objects that each do one job, off the path of gets and puts."""
+"""The base class of a node's components. Each component does one job outside the fast path of gets and puts."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """Buckets with `conflicts=none`, in which a majority of a key's replicas decides each write.
 
 Read `groups` first, which gives each set of replicas a leader and a short log. `watches` and `transactions` build on
-it. `values.registers` says what requests do to the records.
+it. `values.registers` defines how requests change the records.
 """

@@ -69,7 +69,7 @@ class LockTable:
         self.on_blocked: Callable[[bytes], None] = lambda key: None
 
     def admit(self, key: bytes, requests: list[WaitingRequest]) -> list[WaitingRequest]:
-        """Return the requests that the proposer may run now, in order. The others are answered or made to wait."""
+        """Return the requests that the leader may run now, in order. The others are answered or made to wait."""
         if len(requests) == 1 and key not in self._locks and _step_of(requests[0]) is None:
             return requests
         first: list[WaitingRequest] = []
@@ -140,7 +140,8 @@ class LockTable:
             return True
         if step.action not in (PREPARE, GUARD, COMMIT, WRITE, RELEASE):
             return True
-        # A firm lock stays after its intent is written, because a write could otherwise abort the intent.
+        # A script's (*firm*) lock stays after its intent is written, because another write could otherwise abort the
+        # intent.
         if lock is not None and is_own and not (lock.is_firm and step.action in (PREPARE, GUARD)):
             left.extendleft(reversed(self._unlock(key)))
         if step.action == RELEASE or not (is_own or lock is None):

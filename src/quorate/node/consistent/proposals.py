@@ -32,7 +32,9 @@ TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use 
 
 
 def is_too_large(body: bytes, value: RegisterValue) -> bool:
-    """True if the encoded record exceeds the size limit. That is higher while it also holds a pending write."""
+    """True if the encoded record exceeds the size limit. The limit is three times as high while the record also holds a
+    transaction's pending write.
+    """
     return len(body) > RECORD_BYTES_MAX * (1 if value.pending is None else 3)
 
 

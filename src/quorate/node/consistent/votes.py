@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 FORGOTTEN_KEY: Final = b"forgotten register votes"
 INTACT_KEY: Final = b"forgot only unsynced votes"
 CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
-"""How long an intact store waits for a voter that is connected, and so will probably vote soon."""
+"""How long a node that has only rebooted waits for a voter that is connected, and so will probably vote soon."""
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _EVERY_VERSION: Final = -1
@@ -110,8 +110,8 @@ class RegisterVotes:
             self._begin_recovery()
 
     def _has_only_rebooted(self) -> bool:
-        """True if the node has only rebooted. False if the reboot interrupted the recovery from a worse loss, or if
-        leaders of 0.11, which apply unsynced entries, may have been running.
+        """True if the node has only rebooted. False if the reboot interrupted the recovery from a worse loss, or if a
+        leader may have been running release 0.11, which applies log entries before they are synced.
         """
         was_intact = self._is_intact or (self._forgotten is None and not self._tails.forgot)
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
@@ -121,13 +121,13 @@ class RegisterVotes:
         return self._is_intact and self._ports.clock.monotonic_ms() - self._waiting_since_ms >= patience_ms
 
     def forget(self) -> None:
-        """Abstain on all registers, because this store has forgotten votes. Raises `StorageError`."""
+        """Stop voting on all `conflicts=none` keys, because this store has forgotten votes. Raises `StorageError`."""
         self._may_be_new = False
         self._forget_all()
 
     def on_peer_state(self, peer: int, state: StoreState) -> None:
-        """Handle a peer's state. A founding node that finds a peer with data has lost a disk or started late, so it
-        may have forgotten a group's entries.
+        """Handle a peer's description of its store. If this node believed that it was founding the cluster but the peer
+        has data, this node has lost a disk or started late, and may have forgotten a group's log entries.
         """
         is_first, view = peer not in self._seen_members, self._view
         self._seen_members.add(peer)
@@ -166,7 +166,9 @@ class RegisterVotes:
         self._begin_recovery()
 
     def abstains(self, key: bytes) -> bool:
-        """True if this node may have forgotten a promise or an accepted value of the register `key`."""
+        """True if this node must not vote on the `conflicts=none` key `key`, because it may have forgotten a Paxos
+        promise or an accepted value.
+        """
         if self._abstains_on_all() or (self._tails.forgot and self._tails.may_lack(key)):
             return True
         if self._withheld.given_up and self._withheld.holds(key):
@@ -188,7 +190,9 @@ class RegisterVotes:
         return self._may_be_new and self._rings.founded
 
     def _save_forgotten(self, version: int | None) -> None:
-        """Persist `version` as `_forgotten`. If this raises `StorageError`, the node keeps abstaining."""
+        """Persist the newest ring version whose votes this node may have forgotten. If this raises `StorageError`, the
+        node keeps abstaining.
+        """
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
         self._forgotten = version
 
@@ -257,7 +261,7 @@ class RegisterVotes:
         return CHECK_INTERVAL_MS
 
     def _on_renewal(self, member: int, message: Renewal, age_ms: float) -> None:
-        """Propose a new ring version for a member that abstains until there is one."""
+        """Propose a new ring version on behalf of a member that cannot vote until there is one."""
         if message.ring_version == self._view.version and not self._decisions.is_deciding:
             self._decisions.decide(_renewed_metadata, lambda failure: None)
 

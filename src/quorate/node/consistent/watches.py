@@ -36,8 +36,9 @@ from quorate.values.intent_types import KeyName
 from quorate.values.registers.register_types import Register
 
 _KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
-"""A replica drops a watch that was not renewed for this long. An awaited key is announced at this interval, and counts
-as awaited for twice as long."""
+"""A replica drops a watch that was not renewed for this long. A key with a blocked pop is announced at the same
+interval, and each announcement is valid for twice as long.
+"""
 _Id = tuple[int, int]
 """Identifies a watch: the watching member, and the number that this member gave the watch."""
 _Reply = Callable[[None], None]
@@ -184,7 +185,8 @@ class _Watchers:
         """Storage key → the watch that was woken last, until its node responds or times out."""
         self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
         """For each storage key, the replies to pushes that wait for the woken clients. Each maps to the version that
-        those clients must read first, or to None while the push may still be an intent."""
+        those clients must read first, or to None while the push may still be a transaction's pending write.
+        """
         self._due: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._sweep)
         registers = node.storage.registers
@@ -272,7 +274,9 @@ class _Watchers:
             self._wake(*watch)
 
     def _skip_absence(self, key: bytes, clock: VersionVector) -> None:
-        """Avoid waking the clients that last found the key absent, because another client has emptied it again."""
+        """Do not wake the clients that last found the key absent if it is absent again: another client has already
+        taken what was pushed.
+        """
         entries = self._entries.get(key, {})
         for watch, one in entries.items():
             if one.saw_nothing or one.seen.clock == clock:

@@ -69,11 +69,15 @@ class PageCollector(Component):
         self._written: dict[bytes, int] = {}
         """The bytes that had been written to each key at the last check."""
         self._writes_at_rest: int | None = None
-        """`CommitQueue.data_writes` when a check last found that no key was busy or had enough garbage."""
+        """The store's count of writes (`CommitQueue.data_writes`) at the last check that found nothing to do. Checks
+        are skipped until it changes.
+        """
         self._schedule = ScrubSchedule(node, b"page scrub")
         self._walk_from, self._walked, self._verifies = b"", 0, False
         self._writes_at_walk: int | None = None
-        """`CommitQueue.data_writes` when the last walk began, or None if another walk is needed anyway."""
+        """The store's count of writes (`CommitQueue.data_writes`) when the last scan of all paged keys began, or None
+        if another scan is needed anyway.
+        """
         add, store = node.ports.tasks.add, self._store
         self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
         self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")
@@ -188,7 +192,7 @@ class PageCollector(Component):
         ]
 
     async def _collect(self, keys: list[bytes], admitted: bool) -> None:
-        """Collect the garbage of `keys`. With `admitted`, obey the rate limit of background work."""
+        """Remove the unused pages of `keys`. With `admitted`, obey the rate limit for background work."""
         guards, own = self._store.guards, {}
         for place, key in enumerate(keys, 1):
             await self._warm_roots(key)
@@ -233,7 +237,9 @@ class PageCollector(Component):
             await self._restore(key, lost)
 
     async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
-        """Mark the pages of all trees in `guard`. Returns False if a page is missing: nothing may be removed then."""
+        """Mark the pages of all trees in use, whose roots are in `guard`. Returns False if a page is missing, in which
+        case nothing may be removed.
+        """
         opened = 0
         while guard.roots and self._is_on():
             page = guard.roots.popitem()[0]

@@ -91,8 +91,9 @@ class BucketChanges(Component):
         self._watches_switches = False
 
     def on_ring(self) -> None:
-        """Call this with each new ring. It sets a timer that cancels a change of `conflicts` if its proposer abandons
-        it."""
+        """Start a timer that cancels an unfinished change of `conflicts`, in case its proposer has died. Call this with
+        each new ring.
+        """
         switching = self._view.metadata.switching
         if switching and not self._watches_switches:
             self._watches_switches = True
@@ -142,8 +143,10 @@ class BucketChanges(Component):
         return await self._wait_and_reply(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
     async def _incomplete_data_failure(self, before: BucketTable, after: BucketTable) -> Failure | None:
-        """Return a failure if the change would copy incomplete data to new replicas. After members have lost their
-        disks, a bucket may hold only some of a transaction's writes (`interface.partial_transactions`)."""
+        """Return a failure if changing the buckets from `before` to `after` would copy incomplete data to new replicas.
+        After members have lost their disks, a bucket may hold only some of a transaction's writes
+        (`interface.partial_transactions`).
+        """
         lost = await self._traces.lost_disks() if moves_any(before, after, UNUSED, None, 0) else None
         if lost is None or not lost.emptied:
             return None
@@ -261,8 +264,8 @@ async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
     table = view.bucket_epochs
     changed = table.changed if bucket == DEFAULTS else table.entry(bucket).changed
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
-        # Count the bucket as not empty: records may exist from a running bulk load, or from contents that were replaced
-        # or recently deleted.
+        # Count the bucket as not empty: a running bulk load, or a recent replacement or deletion of its contents, may
+        # have left records that the scan below would miss.
         return Survey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
     awaiting = peers.names(list(storage.hints.by_replica))

@@ -132,7 +132,9 @@ class BucketEpochChanges(Component):
         run_command(taken(), reply)
 
     def _region_away(self, bucket: bytes) -> Failure | None:
-        """A failure if a region that stores the bucket is unreachable. Its clients would later see a partial load."""
+        """Return a failure if a region that stores the bucket is unreachable, because that region would miss part of a
+        bulk load.
+        """
         view = self._view
         placements = [placement for one in view.listed(bucket) for placement in one.placements]
         all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
@@ -145,7 +147,9 @@ class BucketEpochChanges(Component):
         return None
 
     async def _region_behind(self) -> Failure | None:
-        """Return a failure if any member still has hints for another region, which would then lack part of the load."""
+        """Return a failure if any member still holds hints for another region, because that region lacks part of the
+        bulk load.
+        """
         view, peers = self._view, self._peers
         members = [*filter(peers.usable, view.other_numbers)]
         reports = await status_reports(peers, members, ASK_TIMEOUT_MS)
@@ -204,7 +208,7 @@ def _check_names(buckets: Sequence[bytes]) -> None:
 
 
 def _kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
-    """Return one bucket for each way in which these buckets are replicated."""
+    """Group the buckets by how they are replicated, and return one representative of each group."""
     exceptions = set(spared)
     names = [DEFAULTS if is_wildcard(name) else name for name in buckets]
     names += [name for name in matching(buckets, view.named()) if name not in exceptions]

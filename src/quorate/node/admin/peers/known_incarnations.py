@@ -107,7 +107,7 @@ class _PeerHistory:
     incarnations: list[int]
     """The member's latest incarnations, ascending."""
     frames: int = 0
-    """The number of frames received from the latest incarnation before `met_ms`."""
+    """The number of frames (network messages) received from the member's latest incarnation before `met_ms`."""
     lasted_ms: int = 0
     """The total duration of the connections to the latest incarnation, without the current one."""
     disk: int = 0
@@ -115,8 +115,8 @@ class _PeerHistory:
     received: int = 0
     """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
     met_ms: float = NEVER
-    """When this process first connected to the latest incarnation. The next two fields are the times of the latest
-    connection and disconnection.
+    """When this process first connected to the member's latest incarnation. `joined_ms` and `left_ms` are when it last
+    connected and disconnected.
     """
     joined_ms: float = NEVER
     left_ms: float = NEVER
@@ -136,11 +136,13 @@ class Incarnations(Component):
         super().__init__(node)
         self._on_failure = on_failure
         self._began_ms = self._watching_ms = node.ports.clock.monotonic_ms()
-        """When the current incarnation began, and since when this process has run without a stall."""
+        """`_began_ms` is when the current incarnation began. `_watching_ms` is the start of this process's current run
+        without a stall.
+        """
         self._clocks = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._check_count = 0
-        # A damaged record is treated as missing. The peers still remember this store's incarnations.
+        # A damaged record of incarnations is treated as missing. That is safe, because the peers remember them too.
         raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
         stored = _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
         self._last = stored
@@ -238,8 +240,9 @@ class Incarnations(Component):
     # --- internals ---
 
     def _serve(self) -> None:
-        """Start serving, unless this store is known to have been restored. In that case `voter_recovery` decides
-        when."""
+        """Start serving after the wait for peers. If the store is known to have been restored, `voter_recovery` starts
+        serving instead.
+        """
         if self._rings.may_be_restored:
             self._view.start_serving()
 

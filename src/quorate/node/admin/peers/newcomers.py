@@ -51,7 +51,9 @@ class Newcomers(Component):
         self._introduce = introduce
         self._dispatch = node.peers.dispatch
         self._introductions: dict[int, tuple[PeerMessage, float]] = {}
-        """Each newcomer's latest `Introduction` and its age. It is handled once the newcomer is a member."""
+        """The latest `Introduction` from each peer that is not yet a member, with the message's age. It is handled once
+        the peer is in the ring.
+        """
         node.peers.dispatch.refuses_newcomer = self._refuses
 
     def on_connected(self, member: int) -> None:

@@ -27,7 +27,7 @@ AVOIDED_MS: Final = 5_000
 
 
 class OrderlyStop(Component):
-    """Announces this node's shutdown to its peers, and avoids peers that announce theirs."""
+    """Announces this node's shutdown to its peers, and sends no new requests to peers that announce theirs."""
 
     def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
         """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""

@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_MS: Final = 500.0
 STALLED_MS: Final = 15_000.0
 LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
-"""The minimum time to keep running, so that every client has fetched the new ring."""
+"""How long a removed node keeps running at least, so that every client has time to fetch the new ring."""
 
 
 class Departure(Component):

@@ -80,7 +80,7 @@ class PlanDriver(Component):
         self._plan_bootstrap = plan_bootstrap
         self._emptied = node.storage.emptied
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
-        """Returns the replica groups that have yet to hand over the keys that the plan takes from them."""
+        """Returns the replica groups that still have to hand over keys that the plan assigns to other groups."""
         self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
@@ -89,11 +89,13 @@ class PlanDriver(Component):
         self._plan_since_ms = 0.0
         self._blocked: list[str] = []
         self._blocked_since_ms = 0.0
-        """When the list of obstacles, `_blocked`, last changed. Set to infinity after logging it, so that it is logged
-        once."""
+        """When the list of reasons why the plan is blocked (`_blocked`) last changed. Set to infinity once the list is
+        logged, so that it is logged only once.
+        """
         self._all_usable_ms = 0.0
-        """When a check last found that no unreachable member blocks a change of a bucket's `conflicts` mode. The change
-        is aborted `CONVERSION_WAIT_MS` later."""
+        """When a check last found no unreachable member during a change of a bucket's `conflicts` mode. The change is
+        aborted if this is more than `CONVERSION_WAIT_MS` ago.
+        """
         self._task = node.ports.tasks.add("plan-driver", self._tick, 0)
         self._member_reports: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
@@ -161,8 +163,9 @@ class PlanDriver(Component):
         return StandingReply(number, confirmed, bootstrapped)
 
     def _next_stage_blocker(self, answers: dict[int, Any]) -> Waiting | None:
-        """Return what the next stage is waiting for, or None. The members' direct `answers` override gossip and
-        reports."""
+        """Return what the next stage is waiting for, or None. The members' direct `answers` take precedence over gossip
+        and their earlier reports.
+        """
         forced = self._rings.chain.confirmed.forced
         confirmed: dict[int, int] = {}
         bootstrapped: dict[int, int] = {}

@@ -280,7 +280,8 @@ class Reconfiguration(Component):
         defaults = view.bucket(DEFAULTS)
         stored = sum(placement.stores for placement in defaults.placements)
         n_after = buckets.properties(DEFAULTS).n
-        scheme = next(iter(plan.copied), 0)  # The first replica placement is that of the default bucket settings.
+        # The first entry of `plan.copied` describes the buckets that have the default settings.
+        scheme = next(iter(plan.copied), 0)
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         return {
@@ -321,7 +322,8 @@ def _with_member_moved(member: Member, present: ClusterMetadata) -> ClusterMetad
 
 
 def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> ClusterMetadata:
-    """Return `begun`, the metadata that starts a plan, with the operator's `remedy` applied (such as deleting buckets).
+    """Apply the operator's `remedy` (such as deleting buckets) to `begun`, the metadata that starts a plan, and return
+    the result.
 
     Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
     that.

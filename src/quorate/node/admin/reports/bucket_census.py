@@ -44,8 +44,9 @@ DECODED_MAX: Final = 4_000
 """The most records of one bucket that a member decodes."""
 COUNTED_MAX: Final = 20_000
 COUNTED_BYTES_MAX: Final = 64 * MIB
-"""Once a member has counted this many bytes of one bucket, or `COUNTED_MAX` records, it extrapolates to the bucket's
-remaining partitions."""
+"""Once a member has counted this many bytes of one bucket, or `COUNTED_MAX` records, it skips the bucket's remaining
+partitions and estimates their size.
+"""
 CHUNK_RECORDS: Final = 256
 """The number of records that are read in one iteration of the event loop."""
 SEEK_RECORDS: Final = 32
@@ -79,8 +80,9 @@ class _Tally:
                 self.live_bytes += size_bytes + in_pages
 
     def skips(self) -> bool:
-        """True if the sample is large enough to skip the next partition. The skip is counted, so that `estimate` can
-        extrapolate."""
+        """True if enough records have been counted to skip the bucket's next partition. Skipped partitions are counted,
+        so that `estimate` can extrapolate.
+        """
         suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
         self.skipped += suffices
         return suffices
@@ -216,8 +218,8 @@ class BucketCensus(Component):
             if tally.live:
                 sizes.append((stored, *tally.estimate()))
                 ttls.append(tally.ttls())
-                # A bucket that occupies few partitions takes several slots of the page. Other members probably report
-                # different small buckets, and all their replies together must fit into one page.
+                # Count a bucket that occupies few partitions several times against the page limit. Other members
+                # probably report different small buckets, and all their replies together must fit into one page.
                 listed += max(1, len(ask.members) // tally.partitions)
             if heads and (listed >= ask.limit or clock.monotonic_ms() >= ends_ms):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)

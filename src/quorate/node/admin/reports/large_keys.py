@@ -30,7 +30,7 @@ from quorate.values.plain.results import got
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
 SEARCH_REST: Final = 20
-"""The pause after a search is at least this multiple of its duration."""
+"""The pause between two searches is at least this many times as long as the last search took."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""

@@ -34,8 +34,8 @@ class Readiness(Component):
         self._facts_of = facts_of
         self._groups = groups
         self._was_ready = False
-        """True once the node has been ready. It stays true, so that a new bucket or another node's failure does not
-        make it unready.
+        """True once the node has been ready. It stays true, so that the checks made at startup do not make it unready
+        again when a bucket is added or another node fails.
         """
         self.is_stopping = False
         self._awaited_members = dict.fromkeys(node.view.other_numbers, True)
@@ -51,8 +51,8 @@ class Readiness(Component):
         self._awaited_members.pop(member, None)
 
     def check_until_ready(self) -> float | None:
-        """The step of a background task that lets the node catch up and become ready, even if no readiness probe
-        arrives.
+        """Check readiness periodically until the node is ready. The check also makes the node catch up, so it must not
+        depend on a load balancer's probes.
         """
         return _CHECK_MS if self.lacking() and not self._was_ready else None
 

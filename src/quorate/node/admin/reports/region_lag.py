@@ -17,8 +17,9 @@ Document = dict[str, Any]
 
 
 def region_lags(node: NodeContext) -> dict[str, Document]:
-    """The lag of each other region: `delay_ms` for a write to reach it (null if unknown), the number of `hints` that
-    this node holds for it, and the age of the oldest in `hints_s`."""
+    """Return the lag of each other region: how long a write takes to reach it (`delay_ms`, None if unknown), how many
+    `hints` this node holds for it, and the age of the oldest hint (`hints_s`).
+    """
     return {region: _lag_of(node, region) for region in node.view.regions if region != node.view.region}
 
 
@@ -43,7 +44,7 @@ def _median(delays_ms: list[float]) -> float | None:
 def regions_document(members: list[Member], reports: dict[str, Document], defaults: BucketProperties) -> list[Document]:
     """Summarise the members' reports by region: nodes, nodes that are up, and lag. Empty if there is one region.
 
-    A region that is too small to store buckets with the `defaults` has `nodes_needed`.
+    A region that is too small to store buckets with the `defaults` also gets the field `nodes_needed`.
     """
     regions = members_by_region(members)
     if len(regions) == 1:

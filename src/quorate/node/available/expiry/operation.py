@@ -116,8 +116,8 @@ class ExpiryOperation:
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
         placement, r = bucket.placement_of(key), bucket.properties.r_before_write
-        # If this node is not a replica, its own answer comes only from hints. Require one more answer, unless it stands
-        # in for an unreachable replica.
+        # If this node is not a replica, its own answer comes only from hints, so the read needs one more answer. The
+        # exception is when this node acts as a fallback for an unreachable replica.
         r += not (placement.coordinates or _acts_as_fallback(self._node, bucket, placement, r))
         if lease.agreed_digest(r) != NO_PREVIOUS:
             r = 1
@@ -132,7 +132,7 @@ class ExpiryOperation:
         return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
 
     async def _change_elements(self, found: ExpiryResult) -> ExpiryResult | Failure:
-        """Change the TTL of a key with elements, through a write of the element `EXPIRY`."""
+        """Change the TTL of a counter or collection, by writing its special element `EXPIRY`."""
         request = self._request
         action = GET_AND_EXPIRE if request.strings_only else SWAP_EXPIRY
         change = Change(action, EXPIRY, request.expiry_ms, IF_KEY_PRESENT)
@@ -185,7 +185,9 @@ def _acts_as_fallback(node: NodeContext, bucket: BucketView, placement: Placemen
 
 
 def _as_found(read: ExpiryResult, written: PutResult) -> ExpiryResult:
-    """The result of the read, updated with the value or expiry that the following write found in the key."""
+    """Return the key's state before the TTL change: the result `read`, updated with the value or expiry that the write
+    then found.
+    """
     if written.before is not None:  # The bucket has changed to `conflicts=none` since the read.
         return ExpiryResult(written.before.siblings, written.before.collection)
     (found,) = written.outcomes

@@ -59,7 +59,7 @@ class Completions:
         def is_complete(answers: Answers) -> bool:
             return not may_hide_a_record(lambda member: member not in answers or answers[member].status != _OK)
 
-        # A replica measures `age_ms` from the request's arrival, so add its longest time in transit, `way_ms`.
+        # A replica measures `age_ms` back from the request's arrival, so add the request's longest time in transit.
         asked = [*sides, others]
         way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)

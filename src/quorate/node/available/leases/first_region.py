@@ -47,8 +47,9 @@ from quorate.values.requests import PutRequest
 OPEN_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
 RETRY_MS: Final = 20
-"""If acquiring a lease takes this long or more, it stays open this long after a reply. A pop that lost a race can then
-retry without acquiring it again."""
+"""If a lease took at least this long to acquire, it is kept for this long after a reply. A pop that lost a race can
+then retry without acquiring the lease again.
+"""
 
 _BUSY: Final = Failure("overloaded", "too many pops or moves are waiting for this key; try again later", [], 100)
 
@@ -74,8 +75,9 @@ class FirstRegionSession:
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
     def use(self, have_prepares: bool) -> None:
-        """Make this node's writes of the key part of this session. Pass `have_prepares` for pops and GETDELs: losing
-        the lease leaves their outcome unknown (`node.available.leases.origin_nodes`)."""
+        """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs, whose
+        outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
+        """
         self.lease.is_in_doubt = have_prepares
         self._region.sessions[self._key] = self
 
@@ -98,7 +100,9 @@ class FirstRegionSession:
                 return self.unreachable()
 
     async def end(self, timeout_ms: int) -> bool:
-        """Write the key back, and end the lease. Returns False if a later holder may not see the write."""
+        """Copy the key to the first region, and end the lease. Returns False if a later holder of the lease may not see
+        the write.
+        """
         lease = self.lease
         self._stop_using()
         self._ends_ms = self._node.ports.clock.monotonic_ms() + timeout_ms
@@ -264,8 +268,9 @@ class FirstRegion:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
     def _write(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
-        """Run the request in this region. If it fails or removes no data, answer it without waiting for the
-        write-back."""
+        """Run the request in this region. If it fails or removes no data, answer it without waiting for the key to be
+        copied to the first region.
+        """
 
         def on_result(result: PutResult | Failure) -> None:
             one.outcome = result

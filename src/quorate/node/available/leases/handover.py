@@ -32,7 +32,9 @@ from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
 
 PREPARES_MAX: Final = 3
-"""The most prepares for one request. If the data that it would take keeps changing, it fails and takes nothing."""
+"""The most times that the coordinator announces the data that one request will remove. If that data keeps changing, the
+request fails and removes nothing.
+"""
 
 _NO_ORIGIN: Final = Failure(
     "unavailable", "the client's node did not answer the key's coordinator, and nothing was removed; try again"
@@ -56,7 +58,9 @@ class Handover:
         self._takes: dict[WaitingRequest, Take] = {}
         self._vague_requests: list[WaitingRequest] = []
         self._has_left_out = False
-        """True if a request was dropped from the write after its prepare may have been sent."""
+        """True if a request was dropped from the write after the data that it would remove may have been announced to
+        its client's node.
+        """
 
     def reset(self) -> None:
         """Discard the tracked removals, because the write is about to be computed again."""
@@ -77,7 +81,9 @@ class Handover:
             )
 
     def allows(self, requests: Sequence[WaitingRequest]) -> bool:
-        """True if the write may be stored now. Otherwise `prepares` must be sent first."""
+        """True if the write may be stored now. If not, the caller must first announce the data to be removed, with
+        `Prepares.send`.
+        """
         self._inspect_outcomes(requests)
         is_allowed = self.prepares.allow(requests, self._takes)
         if self._lease is not None:
@@ -171,8 +177,9 @@ class Prepares:
         return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
 
     def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
-        """True if a prepare may have announced data that was not delivered: its request is missing from the finished
-        requests `done`, or ended with another outcome."""
+        """True if some data that was announced for removal may not have reached its client. That is the case if its
+        request is not among the finished requests `done`, or ended with another outcome.
+        """
         outcomes = {one.request.origin_node: one.outcome for one in done}
         return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent.items())
 

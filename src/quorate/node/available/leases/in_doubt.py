@@ -59,7 +59,7 @@ class Attempt:
     since_ms: float
     ring: StagedRing
     prepared: PreparedTake | None = None
-    """The latest prepare that this attempt has accepted."""
+    """The coordinator's latest report of what this attempt will remove, if any."""
 
 
 class _Undecidable(Exception):
@@ -105,7 +105,9 @@ class InDoubtTake:
         return None
 
     async def _complete_removal(self, attempt: int) -> PutResult | Failure | None:
-        """Complete the removal, and return the data that no other client has received. None: try again."""
+        """Complete the removal, and return the data that no other client has received. Returns None if the caller must
+        try again.
+        """
         if self._is_abandoned() or (self._removal and not await self._remove()):
             return None
         completions, placement = self._completions, self._node.view.placement_of(self._key)

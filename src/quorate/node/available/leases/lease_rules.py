@@ -1,4 +1,4 @@
-"""Decides which requests of a write depend on its lease (a timed lock on the key), and how they fail without it.
+"""Decides which requests need the lease (a timed lock) on their key, and how they fail without it.
 
 One write of a counter or collection (`node.available.merging.operation`) serves several requests. It drops those that
 are refused here, and continues with the others. If the key is busy or its replicas are slow, every request that needs a

@@ -55,14 +55,15 @@ class LeaseEnd(PeerMessage, frozen=True, tag=221):
 
 
 class LeaseReply(PeerReply, frozen=True, tag=222):
-    """Answers a `LeaseAsk` or a `LeaseEnd`. For the first, `OK` means granted, and `NOT_READY` granted without a known
-    `digest`. For the second, `OK` means that the lease was held throughout."""
+    """Answers a `LeaseAsk` or a `LeaseEnd`. To a `LeaseAsk`, `OK` means that the lease is granted, and `NOT_READY` that
+    it is granted but `digest` is unknown. To a `LeaseEnd`, `OK` means that the lease was held throughout.
+    """
 
     time: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """An HLC time after the writes of all earlier holders."""
     digest: Hash = 0
     needs_completions: bool = False
-    """True if the outcome of an earlier take may be unknown, so the holder must store completion records."""
+    """True if an earlier pop or GETDEL may have an unknown outcome, so the lease holder must record what it removes."""
 
 
 class TakePrepareReply(PeerMessage, frozen=True, tag=229):

@@ -103,8 +103,9 @@ def needs_one_coordinator(request: PutRequest) -> bool:
 
 
 def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
-    """The extra timeout for a request that may need a lease in another region
-    (`node.available.leases.first_region`)."""
+    """Return how much longer the timeout must be if the request may need a lease from another region
+    (`node.available.leases.first_region`).
+    """
     changes = request.changes
     if not (
         placement.first_sides
@@ -235,7 +236,9 @@ class MoveLocks:
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
     def admit(self, put: Put, request: PutRequest) -> bool:
-        """True if the write can proceed. False if it locks or unlocks its key, or must wait for a lock."""
+        """True if the caller should go on with the write. False if the request has been handled here, because it locks
+        or unlocks its key, or conflicts with a lock.
+        """
         if self.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
         if request.lock_token:
@@ -243,7 +246,9 @@ class MoveLocks:
         return True
 
     def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
-        """Handle `request` if it concerns a lock or must wait for one. False: the caller writes it as usual."""
+        """Handle `request` if it takes, releases or conflicts with a lock. Returns False if the caller should write it
+        as usual.
+        """
         change, lock = request.changes[0], self._locks.get(key)
         is_held = lock is not None and is_lock_request(request) and lock.token == change.value
         if change.action == RELEASE:

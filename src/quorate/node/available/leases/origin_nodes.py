@@ -98,8 +98,9 @@ class OriginNodes:
     async def _recover(
         self, attempt: Attempt, failure: Failure, asked: PutRequest, timeout_ms: int
     ) -> PutResult | Failure:
-        """Handle a failed attempt whose outcome may be unknown. Without a prepare, retry it. With one, find out which
-        data it removed."""
+        """Handle a failed attempt whose outcome may be unknown. If the coordinator has announced no data to remove,
+        retry the request. Otherwise find out which data it removed.
+        """
         node, prepared = self._node, attempt.prepared
         if failure.kind != "unknown" and (prepared is None or failure.code is not Code.KEEPS_CHANGING):
             return failure
@@ -130,7 +131,9 @@ class OriginNodes:
         return request.origin_node in self._attempts and takes_data(request.changes)
 
     def accept(self, origin_node: OriginNode, prepared: PreparedTake) -> bool:
-        """Accept a prepare. False if the client has its reply or has disconnected: nothing may be removed."""
+        """Record the data that the coordinator is about to remove. Returns False if the client already has its reply or
+        has disconnected, in which case nothing may be removed.
+        """
         attempt = self._attempts.get(origin_node)
         if attempt is None or attempt.has_left():
             return False

@@ -36,8 +36,8 @@ ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
 """How long to wait for the other replicas after one has refused the lease."""
 SILENT_ROUNDS_MAX: Final = 2
-"""After this many unanswered rounds, a w=1 write continues without a lease. One round is too few, because this node
-itself may have been paused.
+"""After this many unanswered requests for a lease, a w=1 write continues without one. A single timeout proves too
+little, because this node itself may have been paused.
 """
 CONNECTING_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
@@ -123,7 +123,7 @@ class Grantor:
         if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _REFUSED)
         if (key[0] << 8 | key[1]) in node.bootstrap.held_back:
-            # This partition was restored from a backup, and refuses writes until it is cleaned.
+            # This partition was restored from a backup, and refuses writes until its outdated records are removed.
             return LeaseReply(number, _REFUSED)
         asked_time = message.until - (message.remaining_ms << LOGICAL_BITS)
         node.storage.hybrid_clock.observe(asked_time, node.ports.clock.wall_ms())
@@ -213,8 +213,9 @@ class QuorumLease:
         self._is_ending = False
         self._is_invalid = False
         self._requires_lease = False
-        """True once a request for the lease has timed out, in a bucket with w>1. From then on, even suspected replicas
-        are asked, until the deadline."""
+        """True once a request for the lease has timed out in a bucket with w>1. The write then keeps asking until its
+        deadline, even replicas that are suspected to be down.
+        """
         self._ends_ms = self._asked_ms = 0.0
         self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
         self._time = 0
@@ -398,8 +399,9 @@ class QuorumLease:
     # Using the lease.
 
     def agreed_digest(self, r: int) -> int:
-        """The digest of this node's record, if the grants show that `r` replicas hold the same record. Otherwise
-        `NO_PREVIOUS`. That is also the result with more than two grants, as the earliest may predate the last write."""
+        """Return the digest of this node's record if the lease grants show that `r` replicas hold the same record, and
+        otherwise `NO_PREVIOUS`. More than two grants prove nothing, because the earliest may predate the last write.
+        """
         own, granted = self._node.ports.number, self._granted_digests
         if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS

@@ -123,8 +123,8 @@ class ElementOperation(PendingWrite):
         has_read = self._is_current or self._read_failure is not None
         is_first = placement.read_replicas[0] == node.ports.number
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
-        # `completes` is true if a second round can correct this write for writes that it has missed. That matters even
-        # after a read, since the read may have failed.
+        # `completes` is true if the write can be corrected afterwards, in a second round, should it have missed earlier
+        # writes. That matters even after a read, since the read may have failed.
         completes = need_no_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
@@ -162,8 +162,9 @@ class ElementOperation(PendingWrite):
         return False
 
     def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
-        """Finish a write that changes nothing. Reply only when the local record `found` includes all acknowledged
-        writes, and W nodes hold it."""
+        """Finish a write that changes nothing. The reply is sent only when the local record, `found`, includes all
+        acknowledged writes and W nodes hold that record.
+        """
         record, marker, digest = found
         if failure := Failure("unknown", MISSED) if self._peer_records else self._read_failure:
             self._fail(failure)
@@ -265,7 +266,9 @@ class ElementOperation(PendingWrite):
         return 0
 
     def _all_replicas(self) -> int:
-        """How many replicas a conditional write must read to find every put in flight, or 0 for other writes."""
+        """Return the number of reachable replicas if a conditional write must read them all to find puts in flight, and
+        otherwise 0.
+        """
         if not (self._reads_all and self._has_lease()):
             return 0
         return sum(map(self._node.peers.usable, self._node.view.placement_of(self._key).read_replicas))
@@ -317,8 +320,9 @@ class ElementOperation(PendingWrite):
         put.start(marker, replaced)
 
     def _ask_for_missed_writes(self, operation: ElementPut) -> None:
-        """Have the replicas report any writes that this write has missed. If the coordinator has read first, only
-        racing puts matter, because they may be ordered before this write."""
+        """Ask the replicas to report any writes that this write has missed. If the coordinator has read the key first,
+        only concurrent puts matter, because they may be ordered before this write.
+        """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
         elif self._first is not None and not self._peer_records and self._may_follow_puts():
@@ -335,8 +339,9 @@ class ElementOperation(PendingWrite):
         return bool(self._missed_put_writers(record_of_peer(message.held)))
 
     def _missed_put_writers(self, held: Record) -> list[int]:
-        """The members of this region that may have coordinated a put that is in `held`, and that this write has
-        missed."""
+        """Return the members of this region that may have coordinated a put that this write has missed. `held` is a
+        replica's record.
+        """
         if self._first is None or not held.siblings or not self._may_follow_puts():
             return []
         return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
@@ -445,7 +450,9 @@ class ElementOperation(PendingWrite):
             run(self._end_with_lease(result))
 
     async def _end_with_lease(self, result: PutResult) -> None:
-        """Store any completion records, and release the lease. If it was lost, outcomes that need it are unknown."""
+        """Record what the pops have removed, if necessary, and release the lease. If the lease was lost, the requests
+        that needed it get an unknown outcome.
+        """
         if self._handover is not None:
             await self._handover.end(self._requests, self._left_ms())
         if self._lease is not None and not await self._lease.wait_end(self._left_ms()):

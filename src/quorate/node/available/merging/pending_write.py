@@ -68,9 +68,13 @@ class PendingWrite:
         for one in requests:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
         self._first: FirstEvent | None = None
-        """The write as it was first sent, kept for a second round. None if no second round can correct it."""
+        """The write as it was first sent, kept in case replicas report writes that it has missed. None if it cannot be
+        corrected afterwards.
+        """
         self._peer_records: list[Record] = []
-        """The records that other nodes held before the first round reached them. Empty until the second round."""
+        """The records of the replicas that reported writes that this write has missed. Empty until the second round,
+        which corrects the write.
+        """
         self._is_current = False
         """True once this node has every write that was acknowledged before the operation began."""
         self._read_failure: Failure | None = None
@@ -146,7 +150,9 @@ class PendingWrite:
         return record, marker
 
     def _missing_targets(self) -> list[WaitingRequest]:
-        """The `_unwitnessed_removals` that found nothing to remove here, although unreachable replicas may hold it."""
+        """Return the `_unwitnessed_removals` that found nothing to remove on this node. The unreachable replicas may
+        hold their data.
+        """
         return [
             one
             for one in self._unwitnessed_removals or ()
@@ -197,7 +203,9 @@ class PendingWrite:
         return record
 
     def _run_second_round(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
-        """Run the second round. Returns the new record (None if the replies are unknown) and its marker."""
+        """Correct the write for the earlier writes that it has missed. Returns the new record (None if the replies are
+        unknown) and its marker.
+        """
         first = self._first
         if first is None:
             return None, 0
@@ -235,8 +243,9 @@ class PendingWrite:
         return any_refused
 
     def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
-        """Return a task that computes a very large write in short steps, or None if the write needs no further task.
-        Raises `Overloaded`."""
+        """Return a task that computes a very large write in short steps, or None if no new task is needed. Raises
+        `Overloaded`.
+        """
         if self._peer_records or self._incremental_writes == PRECOMPUTATIONS_MAX:
             return None
         node, pages, last = self._node, self._pages, self._pages.incremental

@@ -51,7 +51,9 @@ class ElementPut(ExtendedPut):
     on_conflicts: Callable[[list[Conflict]], None] | None = None
     """Runs the second round, in place of the reply, if replicas report writes that the coordinator has missed."""
     is_raced: Callable[[Conflict], bool] | None = None
-    """Tells whether a conflict that a replica reports needs a second round. Set only for a read-modify-write."""
+    """Returns whether a conflict that a replica reports requires the write to be corrected. Set only if the coordinator
+    read the key before it wrote.
+    """
     _early_result: tuple[Forwarder, PutResult] | None = None
     _may_be_answered = False
     """True while the forwarding node may have replied to its client."""
@@ -73,7 +75,7 @@ class ElementPut(ExtendedPut):
         self.on_conflicts = on_conflicts
 
     def offer_early_result(self, request: WaitingRequest) -> None:
-        """Arrange an early result, if the put needs only the copies on this node and on the forwarding node."""
+        """Let the forwarding node reply to its client directly, if the put needs only its copy and this node's."""
         forwarder: object = request.reply
         if not isinstance(forwarder, Forwarder) or type(request.outcome) is Failure:
             return
@@ -110,7 +112,9 @@ class ElementPut(ExtendedPut):
             self._on_lost(member)
 
     def _on_forwarder_status(self, forwarder: Forwarder, status: int) -> int:
-        """Note whether the forwarding node has used its early result. Returns the status that its reply counts as."""
+        """Record whether the forwarding node has replied to its client directly. Returns the status to count for that
+        node's acknowledgement.
+        """
         if status == _ANSWERED:
             forwarder.has_result = True
             self.conflicts.clear()  # The client has its reply, so no second round may follow.

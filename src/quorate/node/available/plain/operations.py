@@ -1,4 +1,4 @@
-"""Makes the paper's coordinator and its batches use a full node's gets and puts."""
+"""Makes the paper's coordinator and its batches use this package's extended get and put operations."""
 
 from __future__ import annotations
 

@@ -30,7 +30,9 @@ from quorate.values.versions.write_rules import HEALTHY, Rules
 
 
 class PagedPuts:
-    """Applies a put to a small stand-in for a paged record (`NodeVersions`), and stores the pages of the result."""
+    """Runs a put on a small substitute for a large collection's record (with `NodeVersions`), and stores the resulting
+    pages.
+    """
 
     def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions

@@ -71,8 +71,9 @@ class PlainPath(Path):
             super().coordinate_put(put)
 
     def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
-        """Ask other nodes first, if they may hold an earlier attempt at this put, or data that its context refers to.
-        Returns True if the put must wait."""
+        """Start asking other nodes if they may hold an earlier attempt at this put, or data that the put's context
+        refers to. Returns True if the put must wait for their answers.
+        """
         node, repeated = self.node, request.repeated
         if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
             run(repeat_reads.catch_up(node, put, request), partial(self._resume, put))
@@ -92,7 +93,7 @@ class PlainPath(Path):
             self.coordinate_put(put)
 
     def _resume(self, put: Put, left_ms: int | Failure) -> None:
-        """Route a put again after a wait, in which the ring or the bucket may have changed."""
+        """Route a put again after it has waited, because the ring or the bucket may have changed in the meantime."""
         if isinstance(left_ms, Failure):
             self.refuse(put, left_ms)
         else:
@@ -149,8 +150,9 @@ class PlainPath(Path):
         select(self.node, error, ends_ms, again)
 
     def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
-        """Replicate the new record. The paper's put does that, unless specific replicas must acknowledge it, this node
-        may lack writes, or the put replaces a collection. Then a `ReplacingPut` does."""
+        """Replicate the new record, normally with the paper's put. A `ReplacingPut` is used instead if specific
+        replicas must acknowledge the write, if this node may lack writes, or if the put replaces a collection.
+        """
         node, request, placement, key = self.node, put.request, put.placement, put.key
         result, body, marker, previous_digest, replaces_all = made
         if replaces_all:
@@ -174,7 +176,9 @@ class PlainPath(Path):
 
 
 def _may_lack_parts(request: PutRequest) -> bool:
-    """True if the context token may have been too small for all of the key's counter totals or retry ids."""
+    """True if the put's context may be incomplete, because it had no room for all of the key's counter totals or retry
+    ids.
+    """
     context = request.context
     return context is not None and (bool(context.marks) or repeats.needs_version(context))
 

@@ -35,7 +35,9 @@ _UNCERTAIN: Final = int(Status.UNCERTAIN)
 def witnesses_for(
     node: NodeContext, request: PutRequest, bucket: BucketView, placement: Placement, key: bytes, w: int
 ) -> Witnesses | None:
-    """The replicas that must store `request`, or None if any `w` nodes are enough."""
+    """Return a counter for the true replicas (not fallbacks) that must store `request`, or None if any `w` nodes are
+    enough.
+    """
     if bucket.serialised or not needs_replica(request, bucket.last_write_wins, node.view.names, placement.all_replicas):
         return None
     return witnesses_of(node, request, bucket, placement, key, w)
@@ -82,7 +84,9 @@ class ExtendedPut(PutOperation):
         self._uncertain_peers = 0
         """How many of the `uncertain_copies` are on other nodes, and were reported in this attempt."""
         self._is_paused = False
-        """True while the put waits for replicas to catch up. It is then resent, so they can report any conflicts."""
+        """True while the put waits for bootstrapping replicas to catch up. The put is then sent again, so that they can
+        report any versions that it has missed.
+        """
         self.witnesses: Witnesses | None = None
         self.element_coordinator = 0
         """If the put replaces a collection, the replica that coordinates that collection's writes. The reply waits for
@@ -161,7 +165,7 @@ class ExtendedPut(PutOperation):
             self._answer(self.result if is_done else self._unknown(), self.tally.awaited)
 
     def _may_repeat(self) -> bool:
-        """True if a second round may follow."""
+        """True if the put may be written again (a *second round*), to replace versions that it has missed."""
         return False
 
     def _begin_second_round(self, body: bytes, left_ms: int) -> None:
@@ -176,7 +180,9 @@ class ExtendedPut(PutOperation):
         )
 
     def _is_complete(self) -> bool:
-        """True if the put has reached all required regions, and its quorum overlaps every earlier strict put's."""
+        """True if the put has reached all required regions, and the replicas that stored it overlap the quorum of every
+        earlier strict put.
+        """
         if self._regions_awaited or self._regions_missed:
             return False
         if not self.uncertain_copies or not self.plan.strict:

@@ -95,8 +95,9 @@ class ReplacingPut(ExtendedPut):
 
 
 def merge_reports(sent: Record, reports: list[Context]) -> Context:
-    """Merge the replicas' reports of missed versions. The merged `ended` list is capped, but it always keeps this put's
-    id if any report has it, because that id cancels the second round."""
+    """Merge the replicas' reports of versions that the put has missed. The merged list of replaced writes (`ended`) has
+    a size limit, but always keeps this put's own id, because that id cancels the second round.
+    """
     reported, operation = reduce(join_contexts, reports), sent.siblings[0].operation
     if operation not in reported.ended and any(operation in report.ended for report in reports):
         return replace(reported, ended=(operation, *reported.ended))

@@ -44,9 +44,10 @@ def hiding_older(body: bytes) -> bytes:
 
 
 def convert_record(body: bytes, now_ms: int) -> bytes:
-    """Convert a put's record for the bucket's new `conflicts`; the background conversion may have passed this key
-    already. Raises `Overloaded` if expired elements would reappear, because removing them needs the records of all
-    replicas."""
+    """Convert a put's record to the bucket's new `conflicts` mode, because the background conversion may already have
+    passed this key. Raises `Overloaded` if expired elements would reappear, because removing them needs the records of
+    all replicas.
+    """
     record = converted_record(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
         raise Overloaded(_WOULD_REVIVE, 1_000)

@@ -1,4 +1,4 @@
-"""Decides whether to apply a retried put or delete in an always-writable bucket: only if no earlier attempt was.
+"""Applies a retried put or delete in an always-writable bucket only if no earlier attempt took effect.
 
 `replica.retries.recent_operations` can prove that only for this node's record, so the coordinator first merges the
 other replicas' records, from every region. If it cannot reach enough of them, the outcome is unknown. The exception is
@@ -38,7 +38,9 @@ from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
 _NOT_HELD: Final = "no reachable node has the version in this context; read the key again"
 _CALL_MS_MIN: Final = 2_000
-"""A retry counts as part of the first attempt's call for this long, or for twice its timeout if that is longer."""
+"""How long after the first attempt a retry still counts as part of the same client call. Twice the request's timeout
+applies instead if that is longer.
+"""
 
 
 def needs_read(node: NodeContext, placement: Placement, key: bytes, request: PutRequest) -> bool:
@@ -64,7 +66,9 @@ def is_repeat(request: PutRequest) -> bool:
 def earlier_outcome(
     node: NodeContext, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
 ) -> Coordinated | Failure | None:
-    """The result to return if an earlier attempt at `request` was applied, or may have been. None to apply it now."""
+    """Return the put's result if an earlier attempt at `request` was applied, or may have been. None means that the put
+    must be applied now.
+    """
     record, recent = found[0], node.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
@@ -95,8 +99,7 @@ def earlier_outcome(
 def lacks_version(
     node: NodeContext, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
-    """A `Failure` if the put must build on the version that its client read, and `record` lacks that version. Else
-    None."""
+    """Return a failure if the put must build on the version that its client read, and `record` lacks that version."""
     context = request.context
     if context is None or not _must_hold_version(node, placement, key, context):
         return None

@@ -1,1 +1,1 @@
-"""Directs requests to a bucket's current epoch, and detects writes that may have missed its deletion."""
+"""Directs requests to a bucket's current contents (its *epoch*), and detects writes that missed its deletion."""

@@ -60,12 +60,14 @@ _WRITING_STEPS: Final = (PREPARE, COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
 
 
 def is_refusal(result: object) -> bool:
-    """True if a request did nothing because its bucket epoch is retired."""
+    """True if a request did nothing, because its bucket had been deleted or replaced."""
     return isinstance(result, Failure) and result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED
 
 
 def _needs_live(request: GetRequest | PutRequest) -> bool:
-    """True if the request must be refused in a retired bucket epoch. False for the steps that finish a transaction."""
+    """True if the request must be refused once its bucket has been deleted or replaced. False for the steps that finish
+    a transaction.
+    """
     step = request.step if isinstance(request, PutRequest) else None
     return step is None or is_ordinary(step) or step.action in (*_WRITING_STEPS, GUARD, RESERVE)
 
@@ -132,8 +134,9 @@ class LiveBuckets(Component):
         return table.is_retired(stored) or table.is_closed(stored)
 
     def read_only_refusal(self, stored: bytes, put: PutRequest | None) -> Failure | None:
-        """For a read-only bucket: the failure to return if the request starts a new write. None for a read, a bulk
-        load, or a step that finishes an earlier write."""
+        """Return the failure for a request that starts a new write in a read-only bucket. Returns None for a read, a
+        bulk load, or a step that finishes an earlier write.
+        """
         if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
             return Failure("caller", is_read_only(bucket_name(stored)))
         return None

@@ -40,7 +40,7 @@ class _Waiting(NamedTuple):
 
 
 class LoneWrites(Component):
-    """Tracks this node's contact with its region, and delays w=1 writes while it renews that contact."""
+    """Tracks whether another member of the region has answered recently, and delays w=1 writes while it asks again."""
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
@@ -78,8 +78,9 @@ class LoneWrites(Component):
             asked.start(partial(self._on_answer, member, now_ms))
 
     def delays(self, request: PutRequest, reply: Reply, is_forwarded: bool, caught_up: bool, timeout_ms: int) -> bool:
-        """Check contact before a w=1 write. True if the caller must not run the write: it has been queued until a
-        member answers, or refused."""
+        """Check that a member has answered recently, before a w=1 write. Returns True if the caller must not run the
+        write, because it has been refused, or queued until a member answers.
+        """
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._renew_ms:
             return False

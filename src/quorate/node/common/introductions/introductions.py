@@ -37,7 +37,9 @@ class Introductions(Component):
         self._on_introduced = on_introduced
         self._rounds = 0
         self._round_of: dict[int, int] = {}
-        """For each peer, the serial number of the introduction in progress."""
+        """For each peer, the serial number of the `Introduction` exchange in progress. Replies to earlier exchanges are
+        ignored.
+        """
         self.on_state: list[Callable[[int, StoreState], None]] = []
         """Callbacks that receive a peer's number and the state of its store, before that peer counts as connected."""
 

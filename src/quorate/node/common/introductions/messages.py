@@ -38,7 +38,9 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     wall_ms: Count = 0
     """The node's wall clock."""
     is_emptied: bool = False
-    """True if the node has lost its disk, and may lack writes even after its bootstrap (`emptied_check`)."""
+    """True if the node has lost its disk, and may lack writes even after its bootstrap
+    (`node.consistent.transactions.emptied_check`).
+    """
 
     def check(self, checks: Checks) -> None:
         checks.partitions(self.stamps)

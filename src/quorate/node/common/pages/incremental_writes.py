@@ -71,7 +71,8 @@ def precompute(
         else:
             then(result)
 
-    # Let the steps read pages straight from disk: waiting for a page would restart a step, which is not repeatable.
+    # Let the steps read pages straight from disk. Waiting for a page would restart the step, and a step cannot be run
+    # twice.
     pages.incremental = pages.is_cold = None
     run(guarded(), end)
 

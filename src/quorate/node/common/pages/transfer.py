@@ -49,8 +49,9 @@ _PAGES_REMOVED: Final = Failure(
 _MISSES_BEFORE_PREFETCH: Final = 3
 """After a read has hit a missing page this many times, it starts to prefetch pages, twice as many with each miss."""
 _DISK_MISSES_BEFORE_PREFETCH: Final = 16
-"""The same threshold for pages that are on disk but not in memory. It is higher, because an ordinary command misses
-once on each level of each tree."""
+"""Like `_MISSES_BEFORE_PREFETCH`, but for pages that are on disk and not in memory. The threshold is higher, because an
+ordinary command misses once on each level of each tree.
+"""
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
 _Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
@@ -174,7 +175,8 @@ class PageTransfer(Component):
             if not has_more:
                 del self._waiting[key]
             try:
-                # Call `done` first: the next fetch may change the record, and make the waiting message wait again.
+                # Call `done` before the next fetch begins. That fetch may change the record, which would make the
+                # waiting message wait again.
                 done(fetched)
             finally:
                 if has_more:
@@ -239,7 +241,9 @@ class PageTransfer(Component):
         timeout_ms: int,
         ends: bool = False,
     ) -> dict[bytes, bytes]:
-        """Download some of the pages `ids` from the first of `sources` that has any, and move it to the front."""
+        """Download some of the pages `ids` from the first member in `sources` that has any. That member moves to the
+        front of `sources`.
+        """
         asked, kept = list(ids[:PAGES_ASKED_MAX]), list(roots[:PAGES_ASKED_MAX])
         for member in list(sources):
             reply = await answer(self._peers, member, lambda id_: PagesAsk(id_, key, asked, kept, ends), timeout_ms)

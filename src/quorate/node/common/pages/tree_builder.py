@@ -35,8 +35,9 @@ class TreeBuilder:
         self._node = node
         self.fanout = node.ports.options.page_fanout
         self._last: dict[bytes, Dot] = {}
-        """The dot of the last collection built for each key. Its actor is reused, so that the key's clock does not
-        grow."""
+        """The dot (actor and counter) of the last collection built for each key. Its actor is reused, so that the key's
+        version vector does not grow.
+        """
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
         node = self._node

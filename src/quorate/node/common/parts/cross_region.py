@@ -45,7 +45,7 @@ Done = Callable[[bool], None]
 
 
 class _Copy:
-    """One record on its way to one region."""
+    """The transfer of one record to another region. It tries that region's replicas in turn."""
 
     __slots__ = (
         "_far",
@@ -183,7 +183,7 @@ class CrossRegionReplication:
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
     def end(self, copy: _Copy, stored: bool) -> None:
-        """Finish `copy`, and keep a hint unless the region has acknowledged it."""
+        """End the transfer `copy`. If the region has not acknowledged the record, keep a hint for it."""
         self.peers.requests.close(copy.id)
         self.in_flight_bytes -= len(copy.body)
         if stored:
@@ -197,8 +197,9 @@ class CrossRegionReplication:
             copy.done(stored)
 
     def _keep_far(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
-        """Keep a hint for another region, unless hints already fill half their space. The rest is reserved for this
-        region."""
+        """Keep a hint for another region, unless half of the space for hints is in use. The other half is reserved for
+        this region.
+        """
         hints = self._storage.hints
         if hints.size_bytes + len(body) > hints.bytes_max // FAR_HINTS_DIVISOR:
             self.ports.count("hints_lost")

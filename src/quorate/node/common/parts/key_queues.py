@@ -40,8 +40,9 @@ class WaitingRequest:
         self.outcome: Any = ()
         self.begun = False
         self.waits = 0
-        """How many times this request, a multi-key *program*, has waited for its keys
-        (`node.consistent.groups.programs`)."""
+        """How many times this request has waited for its keys, if it is a whole command or script that runs at the
+        leader (`node.consistent.groups.programs`).
+        """
         self.waits_until_ms = 0.0
         """The time at which a blocking pop stops waiting for elements (`node.consistent.groups.waiting_pops`)."""
         self.has_first_region_lease = False

@@ -39,7 +39,7 @@ from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 _PASS_INTERVAL_MS: Final = 500
 _BACKGROUND_MS: Final = 5_000
 _IDLE_PASSES: Final = 60
-"""How many passes the background task skips while the same members stay unreachable."""
+"""How many runs of the background check are skipped while the same members stay unreachable."""
 _COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
 
 
@@ -84,7 +84,7 @@ class LateAttempts:
         self._settle_task = ports.tasks.add("late-retries", self._settle_if_due)
         ports.tasks.add("deduplication-cleanup", self._collect_if_no_backlog, _COLLECT_INTERVAL_MS)
         self._lacks_answers = False
-        """True if the last pass left keys for which some members have not answered."""
+        """True if the last background check left keys about which some members have not answered."""
         storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
         peers.dispatch.register(
             {
@@ -95,7 +95,7 @@ class LateAttempts:
         )
 
     def load(self) -> None:
-        """Resume the checks of stored keys. Raises `StorageError`."""
+        """Resume the background check of stored records that may hold a late retry. Raises `StorageError`."""
         if self._storage.deduplication.keys_in_doubt(b"", 1):
             self._on_key_in_doubt()
 
@@ -134,8 +134,9 @@ class LateAttempts:
         return answered.issuperset(self._view.other_numbers)
 
     async def settled(self, key: bytes, record: Record) -> tuple[Record, bool]:
-        """Ask the members about `record`. Returns the record with its replaced attempts hidden, and whether that result
-        is final. Raises `StorageError`."""
+        """Ask the members whether `record` holds retries of replaced writes. Returns the record with those hidden, and
+        whether that result is final. Raises `StorageError`.
+        """
         question = question_about(key, record)
         if not question.operations:
             return record, True
@@ -171,11 +172,12 @@ class LateAttempts:
         else:
             self._peers.send(member, DeduplicationReply(message.id, Status.OK, found))
 
-    # The background task for stored records whose attempts may have been replaced.
+    # The background task that checks stored records for retries of writes that have since been replaced.
 
     def _on_key_in_doubt(self) -> None:
         self._has_new_keys = True
-        # Wait first: on a busy key, the next write usually removes the attempt, and then no member needs to be asked.
+        # Wait before checking: on a busy key, the next write usually replaces the retried one, and then no member needs
+        # to be asked.
         self._settle_task.wake(_PASS_INTERVAL_MS)
 
     async def _settle_if_due(self) -> float | None:
@@ -199,8 +201,9 @@ class LateAttempts:
         self._lacks_answers = lacks_answers
 
     async def _settle(self, key: bytes) -> bool:
-        """Ask the members about the stored record of `key`, and hide its replaced attempts. Returns False if some
-        members have not answered. Raises `StorageError`."""
+        """Ask the members whether the stored record of `key` holds retries of replaced writes, and hide those. Returns
+        False if some members have not answered. Raises `StorageError`.
+        """
         storage, view, version = self._storage, self._view, self._view.version
         record = storage.records.previous(key)[0]
         if record is None or view.bucket_of(key).serialised:

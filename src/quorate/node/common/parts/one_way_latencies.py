@@ -80,7 +80,8 @@ class RoundTrips:
     def __init__(self) -> None:
         self.count = 0
         self.least_ms = inf
-        """The shortest round trip, after subtracting the age of its reply."""
+        """The shortest round trip, minus the *age* of its reply (how much longer that reply took than the fastest one).
+        """
         self.ages = [0] * BUCKETS
         """The histogram of the replies' ages."""
         self.rests = [0] * BUCKETS

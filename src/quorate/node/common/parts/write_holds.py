@@ -41,12 +41,15 @@ class WriteHolds:
         self._clock = clock
         self.until_ms: dict[bytes, float] = {}
         """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
-        is usually empty, so most writes need only that one check."""
+        is usually empty, so most writes only check that it is empty.
+        """
         self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
     def hold(self, bucket: bytes, duration_ms: int) -> bool:
-        """Begin or renew a hold, or end it with a duration of 0. False if there are too many holds."""
+        """Refuse writes to `bucket` for the next `duration_ms`, or allow them again if that is 0. Returns False if too
+        many buckets are held.
+        """
         self.until_ms.pop(bucket, None)
         self._expire()
         if duration_ms:

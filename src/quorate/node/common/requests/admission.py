@@ -20,7 +20,7 @@ from quorate.values.requests import PutRequest
 
 
 def request_of(put: Put) -> PutRequest:
-    """The request of `put`. The cast is safe, because a full node creates only `PutRequest`s."""
+    """Return the request of `put`. The cast is safe, because the code in `node/` creates only `PutRequest`s."""
     return cast(PutRequest, put.request)
 
 
@@ -29,7 +29,7 @@ def is_for_register(request: PutRequest) -> bool:
     if request.delivery is not None or request.step is not None:
         return True
     # A TTL change made for an always-writable bucket always has `IF_KEY_PRESENT`. One without it was made for a
-    # register.
+    # `conflicts=none` bucket.
     changes = request.changes
     return len(changes) == 1 and changes[0].name == EXPIRY and not changes[0].conditions & IF_KEY_PRESENT
 

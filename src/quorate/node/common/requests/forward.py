@@ -1,4 +1,6 @@
-"""Extends the paper's forwarding: a put with an operation id may be sent again, and a result may be sent early."""
+"""Extends the paper's forwarding: a put with an operation id may be sent again, and the coordinator may send the result
+ahead of the write's acknowledgements.
+"""
 
 from __future__ import annotations
 

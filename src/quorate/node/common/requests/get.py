@@ -30,7 +30,9 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
 
 
 def without_unread(node: NodeContext, key: bytes, record: Record | None, result: GetResult, now_ms: int) -> GetResult:
-    """Remove from the context of `result` the values that have expired here, but may have a longer TTL elsewhere."""
+    """Return `result` with a context that omits the values that have expired here. Other nodes may have extended their
+    TTL, so a put with this context must not replace them.
+    """
     if record is None or not _may_hide_expired(record, result):
         return result
     bucket = node.view.bucket_of(key)
@@ -94,7 +96,9 @@ class ExtendedGet(GetOperation):
         try:
             shown = storage.deduplication.hide_stale_retries(self.key, record, bucket.last_write_wins)
         except StorageError:
-            return record  # The local entries are unreadable, but `_checks_retries` can still ask the other members.
+            # This node's record of replaced writes is unreadable, but `_checks_retries` can still ask the other
+            # members.
+            return record
         if shown is not record:
             self.merged = encode_record(shown)
             self.digest = digest_of(self.key, self.merged)

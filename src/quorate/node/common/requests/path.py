@@ -1,4 +1,4 @@
-"""The base class of the three sibling coordinators (*paths*) among which `node.router` chooses."""
+"""The base class of the three coordinators (*paths*) among which `node.router` chooses for each request."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ log = logging.getLogger(__name__)
 WAITING_MAX: Final = 64
 """The most changes that may queue behind the current one."""
 UNFINISHED_AFTER_MS: Final = 3_000.0
-"""If a vote leads to no decision for this long, its proposer is assumed to have failed."""
+"""If this node has voted for a ring that is still undecided after this long, the proposer is assumed to have failed."""
 CHECK_INTERVAL_MS: Final = 500.0
 ROUND_TRIPS: Final = 2
 """An attempt's timeout is extended by this many round trips to the farthest member."""
@@ -357,7 +357,8 @@ class RingDecisions(Component):
 
     def _if_no_node_votes(self) -> str:
         """Return extra advice for the error message if this node has rebooted and a voter is down. Below feature level
-        11, the node may never vote again without that voter."""
+        11, this node may be unable to vote until that voter returns.
+        """
         away = self._peers.names([number for number in self._chain.ring.voters if number in self._peers.disconnected])
         if not away or not self._chain.may_be_restored or self._view.level >= LEVEL_0_12:
             return ""

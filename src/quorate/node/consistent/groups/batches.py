@@ -31,7 +31,7 @@ from quorate.values.versions.contexts import context_of
 _BATCH_MS_MAX: Final = 10.0
 """After this long, the remaining programs are left to the next batch, so that other requests can run."""
 _RENEWAL_MS: Final = 10_000
-"""A batch key's tombstone is rewritten at this age, so that garbage collection cannot remove the replies in it."""
+"""The tombstone that stores a batch's replies is rewritten at this age, so that garbage collection cannot remove it."""
 
 _decode: Final = msgspec.msgpack.Decoder(Batch).decode
 
@@ -49,7 +49,9 @@ class BatchRun:
         self._has_run = False
         self._replies_bytes = self._writers = self._readers = 0
         self.is_held = False
-        """True if the batch has only one sequence, whose first program must wait for another transaction."""
+        """True if all of the batch's programs come from one connection, and the first must wait for another
+        transaction.
+        """
 
     def run(self, encoded: bytes) -> None:
         """Run the programs of an encoded batch. Raises `CallerError`. If `keys.cold` then lists any keys, the caller
@@ -92,7 +94,7 @@ class BatchRun:
         if reply is None or keys.is_declined:
             return None
         changed = keys.changed()
-        # A reply may be the only copy of a popped element, so the batch key must have room for it.
+        # A reply may be the only copy of a popped element, so it must fit into the key that stores the batch's replies.
         is_stored = bool(changed) or keys.has_written or self._delivery.attempt > 0
         if self._replies_bytes + len(reply) > (BATCH_REPLIES_BYTES_MAX if is_stored else ONE_ROUND_WRITES_BYTES_MAX):
             keys.postpone()

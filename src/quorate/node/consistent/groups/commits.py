@@ -33,8 +33,9 @@ from quorate.values.transactions.protocol import GUARD
 from quorate.values.versions.contexts import context_of
 
 NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
-"""The reply to a commit that cannot be done in one round, and must use intents. Other refusals list the positions of
-the keys that have changed."""
+"""The reply to a commit that cannot be done in one round, and must store a pending write (*intent*) in each key first.
+Other refusals list the positions of the keys that have changed.
+"""
 
 _decode: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
 
@@ -56,7 +57,9 @@ def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) 
 
 
 def position_of(tail: Tail) -> int:
-    """A nonzero hash of the ballot of the last entry. It changes with every write, takeover and ring change."""
+    """Return a nonzero hash that identifies the log's last entry. It changes with every write, change of leader and
+    ring change.
+    """
     return xxh3_64_intdigest(msgspec.msgpack.encode(tail.last)) >> 1 | 1
 
 
@@ -75,7 +78,9 @@ def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes
 def result_without_running(
     node: NodeContext, ring_version: int, delivery: Delivery | None, primary: RegisterValue
 ) -> Result | Blocked | None:
-    """The result of a commit or program that has run before, or cannot run now. None if it must run."""
+    """Return the result of a commit or program that has already run, or that cannot run now. None means that the caller
+    must run it.
+    """
     if delivery is None:
         return Failure("caller", "a commit has no number")
     if may_have_dropped_completion(node.view, ring_version, delivery):
@@ -128,7 +133,9 @@ def _refusal(puts: list[PutRequest], writes: list[KeyWrite], locked: list[bytes]
 
 
 def _written(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:
-    """Run the puts. The primary's comes last, because its record is stored even if the commit fails."""
+    """Run a commit's puts. The put of the first key (the *primary*) runs last, because that key's record is stored even
+    if the commit fails.
+    """
     outcomes: list[Outcome] = []
     for position in [*range(1, len(puts)), 0]:
         put = puts[position]

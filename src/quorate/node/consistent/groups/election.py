@@ -41,7 +41,9 @@ class Election:
         self._load = node.load
         self._tail = tail
         self._prompt_ms = self._deposed_ms = float("-inf")
-        """When a leader's message last arrived without delay, and when this voter last lost the lead."""
+        """`_prompt_ms` is when a leader's message last arrived without delay, and `_deposed_ms` when this voter last
+        lost the lead.
+        """
         self._backoff_factor = 1
         self._stable = 0
         self._progress_ms = float("-inf")
@@ -95,8 +97,9 @@ class Election:
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
 
     def backs_off(self) -> bool:
-        """True if this voter must not take over even from a leader that refuses work, because it has itself just
-        stalled or lost the lead."""
+        """True if this voter has just stalled or lost the lead. It must then not take over, even from a leader that
+        refuses work.
+        """
         has_just_lost = self._ports.clock.monotonic_ms() - self._deposed_ms < self._backoff_factor * BACKOFF_MS
         return (has_just_lost or self.has_stalled_within(2 * SILENT_MS)) and self.leader_answers()
 

@@ -63,8 +63,9 @@ _PROGRAMS_MS_MAX: Final = 10.0
 _WAITS_MAX: Final = 5
 """The most times that a program waits for keys to be loaded, or to be released by another transaction."""
 _DISK_WAITS_MAX: Final = 256
-"""The most times that a job waits for keys or pages to be read in the background. They may keep being evicted, so after
-that it reads the disk directly."""
+"""The most times that a job waits for keys or pages to be read in the background. After that it reads the disk
+directly, because they may keep being evicted from the cache.
+"""
 
 
 class Job:
@@ -234,7 +235,9 @@ class Executor:
     def _append(
         self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
     ) -> None:
-        """Append a transaction's or batch's `writes` as one log entry, and hold its reply. It has used `keys`."""
+        """Append the `writes` of a transaction or batch as one log entry, and hold the reply until that entry is
+        accepted. `keys` are all the keys that it has read or written.
+        """
         node, ballot = self._node, leader.ballot
         writes = [write for write in writes if write.encode(node, ballot)]
         pushes = [write.store(node) for write in writes]
@@ -369,7 +372,7 @@ class Executor:
         self._node.ports.scheduler.call_soon(partial(self._resume, job))
 
     def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
-        """True unless `held` is known to be the key's latest record.
+        """True if the key must first be read from a majority, because the local record `held` may not be the latest.
 
         A record that no group leader wrote may be one of several undecided proposals, so it is always loaded.
         """
@@ -380,10 +383,12 @@ class Executor:
         return not self._loads.is_complete(key, self._node.view.bucket_of(key).scheme)
 
     def load_early(self, leader: Leader, job: Job) -> bool:
-        """Load the job's key during a takeover, if voters are distant. Returns True if the job has paused for that.
+        """Read the job's key from a majority while this node is still taking the lead, if the voters are distant.
+        Returns True if the job has paused for that.
 
-        In sequence, the round trips to forward, take over, load and write could exceed the time limit. Loading early is
-        safe: any later write is in the tail that this leader adopts, or leaves a gap in it that voids the load.
+        Forwarding, taking the lead, loading and writing each need a round trip, and one after another they could exceed
+        the time limit. Loading early is safe: any later write is in the tail that this leader adopts, or leaves a gap
+        in it that invalidates the load.
         """
         if leader.first or not self._node.peers.patience_ms(leader.tail.voters):
             return False
@@ -426,7 +431,9 @@ class Executor:
         return KeyWrite(key, held, base, value, events)
 
     def _own_actor(self, record: Record | None) -> Actor:
-        """An actor id that this node can reuse, as `record` has all its writes, or 0. Raises `Overloaded`."""
+        """Return one of this node's actor ids whose writes are all in `record`, so that it can be reused, or else 0.
+        Raises `Overloaded`.
+        """
         if not self._first_actor:
             self._first_actor = self._node.storage.epochs.mint()
         first, found = self._first_actor, 0

@@ -23,8 +23,9 @@ from quorate.values.registers.registers import ROUND_MAX
 
 UNCONFIRMED_PUT: Final = Failure("unknown", "this node could not store the write that the leader made for it")
 UNCONFIRMED_GET: Final = Failure("unavailable", "this node could not confirm the leader's answer")
-"""These two failures replace the leader's early reply (`leader`) if this follower could not store the entry. The
-request is then retried."""
+"""The failures that a follower returns, in place of the reply that the leader sent in advance, if it could not store
+the log entry. The request is then retried.
+"""
 
 
 def check_term(member: int, term: Ballot, ring_version: int) -> None:
@@ -87,7 +88,9 @@ class Follower:
         return True
 
     def answer(self, member: int, message: Accept, tail: Tail) -> None:
-        """Drop the entries up to the floor that an accepted `message` names, and acknowledge the message."""
+        """Drop the log entries that the leader has dropped (up to `message.floor`), and acknowledge the accepted
+        `message`.
+        """
         if tail.has(message.floor):
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)
@@ -105,7 +108,9 @@ class Follower:
         self.pass_on(member, message, is_whole and durable)
 
     def pass_on(self, member: int, message: Accept, is_stored: bool) -> None:
-        """Give the early replies in `message` to the requests that wait for them."""
+        """Deliver the replies that the leader has sent in `message` to the requests that this node forwarded, or fail
+        those requests unless `is_stored`.
+        """
         for reply in message.early_replies:
             failure = UNCONFIRMED_GET if type(reply.result) is GetResult else UNCONFIRMED_PUT
             self._node.peers.dispatch.on_reply(member, reply if is_stored else ForwardReply(reply.id, failure), 0.0)

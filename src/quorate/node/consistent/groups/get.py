@@ -81,7 +81,7 @@ class RegisterGet(GetOperation):
         # Omit `Context.shown`, because clients compare these contexts for equality.
         result = got(record, key_hash(self.key), self.node.ports.clock.wall_ms(), False)
         if not result.siblings and result.collection is None and record is not None and holds_values(record):
-            return self._ask_leader()  # Expiry is a write, so the leader must make it.
+            return self._ask_leader()  # Removing an expired value is a write, so the leader must do it.
         return self._answer(result)
 
     def _ask_leader(self) -> int:

@@ -59,7 +59,9 @@ class Group:
         self.leader: Leader | None = None
         self._copier: Copier | None = None
         self.parked: list[Job] = []
-        """The jobs that wait for the takeover, for room in the tail, or for a former group to drain."""
+        """The jobs that wait for this node to take the lead, for room in the log, or for their keys' former group to
+        hand them over.
+        """
         self._uncopied: list[tuple[Ballot, Reply]] = []
         """Decided writes that must reach other replicas before they are answered (`handover`)."""
         self._orphans: list[tuple[Ballot, Reply]] = []
@@ -147,7 +149,9 @@ class Group:
             self._node.ports.scheduler.call_soon(lambda job=job: self._resume(job))  # type: ignore[misc]
 
     def hurry(self, member: int) -> None:
-        """Take the lead, and make the entries stable soon: `member` waits for them to be applied or handed over."""
+        """Take the lead, and get the log entries decided soon, because `member` is waiting for them to be applied or
+        handed over.
+        """
         if self.take_over() and self.leader is not None:
             self._draining_for.add(member)
             self.leader.hurry(member)
@@ -206,7 +210,9 @@ class Group:
                 node.peers.send(member, Drained(leader.term.ring_version, self.tail.voters))
 
     def on_stable(self) -> None:
-        """Wake the readers and resolve the orphans that wait for stable entries. Call this before dropping entries."""
+        """Wake the readers that wait for entries that are now stable, and answer or retry the writes left open by a
+        former leader. Call this before dropping entries.
+        """
         if self._node.storage.tails.readers:
             self._node.storage.tails.wake_readers()
         if not self._orphans:
@@ -270,7 +276,7 @@ class Group:
         self._orphans = [one for one in self._orphans if not one[1].request.answered]
         self.on_stable()
         is_waiting = bool(held or self._orphans or self.parked)
-        # Also rerun the first parked job, which repeats the request for a former group to drain.
+        # Also rerun the first waiting job, so that it asks its keys' former group again to hand them over.
         first = self.parked[0] if self.parked else None
         self.unpark(lambda job: job is first or all(one.answered for one in job.requests))
         return is_waiting

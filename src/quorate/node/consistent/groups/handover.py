@@ -36,7 +36,7 @@ def former_voters(view: NodeView, placement: Placement) -> tuple[int, ...]:
 
 
 def former_groups(view: NodeView) -> list[tuple[int, ...]]:
-    """The groups that must drain before the current plan ends."""
+    """Return the former groups that must hand over their log entries before the current plan ends."""
     schemes = {one.scheme for one in [view.bucket(DEFAULTS), *view.named().values()] if one.serialised}
     found = {former_voters(view, placement) for scheme in sorted(schemes) for placement in view.placements_of(scheme)}
     return sorted(found - {()})
@@ -68,8 +68,9 @@ class Copier:
         self.copied = 0
         """The number of the last entry that has been copied."""
         self.given_up: set[bytes] = set()
-        """The keys of a converting bucket that the last batch could not copy to every replica. A majority suffices to
-        drop their entries, so one full disk does not stop the whole group."""
+        """The keys that the last batch could not copy to every replica, in a bucket whose `conflicts` mode is changing.
+        Their entries are dropped once a majority has them, so one full disk does not stop the whole group.
+        """
 
     def go_on(self) -> None:
         tail = self._leader.tail

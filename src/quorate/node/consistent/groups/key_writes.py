@@ -47,11 +47,13 @@ class KeyWrite:
         """True if an intent or a commit record has changed."""
         self.size_bytes = len(held.body)
         self.found: GetResult | None = None
-        """In a program, the result of the last get, until the next put."""
+        """The cached result of the last get of this key by a program (`programs`). The next put clears it."""
         self.opened: OpenValue | None = None
-        """In a program, caches the unchanged `value` as an `OpenValue`, a form for cheap edits, until the next put."""
+        """The unedited `value`, cached as an `OpenValue`, a form in which programs can edit it cheaply. The next put
+        clears it.
+        """
         self.open_value: OpenValue | None = None
-        """In a program, the edited list or stream, whose changes have not been written to `value` yet."""
+        """The list or stream as a program has edited it. These edits have not been written to `value` yet."""
         self.trace = 0
         """The flags that a transaction of several keys leaves in the record (`values.transactions.traces`)."""
         self._held = held
@@ -60,7 +62,9 @@ class KeyWrite:
 
     @staticmethod
     def base_of(pages: PageStore, key: bytes, held: Held) -> Record | None:
-        """The record that requests start from. If `held` has no ballot, it may have siblings, and the latest wins."""
+        """Return the record on which requests run. A record that consensus did not write (it has no ballot) may have
+        siblings, and the latest of them wins.
+        """
         if held.register is None or held.ballot != NO_BALLOT:
             return held.register
         return latest([held.register], partial(pages.synced, key))

@@ -46,14 +46,16 @@ LARGE_TAIL_BYTES: Final = 1 * MIB
 UNAPPLIED_KEYS_MAX: Final = 2_048
 """Requests also wait while the tail has this many unapplied keys, because applying them blocks a voter's event loop."""
 RESPONSIVE_MS: Final = 250.0
-"""A follower gets early replies for this long after it has accepted a message. Checkpoints renew that."""
+"""For this long after a follower has accepted a message, the leader sends it the replies to its forwarded requests
+along with the entries. Checkpoints renew the period.
+"""
 EARLY_BYTES_MAX: Final = 1 * MIB
 READ_ONLY_MS: Final = 1_000.0
 """For this long after a follower has said that its disk is full, it is sent no new records."""
 
 
 class Reply:
-    """A request that has run, and whose `outcome` must wait for a round."""
+    """A request that has run, and whose reply waits until a majority has answered the next `Accept`."""
 
     def __init__(self, key: bytes, request: WaitingRequest, written: list[bytes]) -> None:
         self.key = key
@@ -96,7 +98,9 @@ class _Follower:
         """Refusals of rounds below this one are outdated: the leader has since sent the missing entries."""
         self.refusals = 0
         self.wanted = 0
-        """The entry for which readers on the follower are waiting. It is notified when that entry becomes stable."""
+        """The number of the entry that readers on the follower are waiting for. The follower is notified when that
+        entry becomes stable.
+        """
         self.eager_until_ms = self.read_only_until_ms = self.responsive_until_ms = 0.0
         self.asked_to_sync = 0
         self.replies: list[ForwardReply] = []
@@ -105,7 +109,9 @@ class _Follower:
 
 class Leader:
     def __init__(self, node: NodeContext, tail: Tail, term: Ballot, on_progress: Callable[[], None]) -> None:
-        """`on_progress` is called after the takeover, and whenever a round may have ended or the floor may rise."""
+        """`on_progress` is called once this node has taken the lead, and whenever replies may be due or entries may be
+        dropped.
+        """
         self._node = node
         self._store = node.storage.tails
         self._on_progress = on_progress
@@ -134,7 +140,9 @@ class Leader:
         self._origin = 0
         self.answers_early = self.majority == 2
         self._pushes: dict[int, list[PagesPush]] = {}
-        """For each entry, its new pages of large collections. They are sent ahead of it."""
+        """The new pages of large collections, by the number of the entry that needs them. They are sent ahead of that
+        entry.
+        """
         self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync = 0
         self._checkpoint_ms = self._tick_ms = self._read_only_until_ms = 0.0
 
@@ -293,7 +301,9 @@ class Leader:
                 registers.on_watched(key)
 
     def _answer_early(self, now_ms: float) -> None:
-        """Move replies from the next round into the `Accept`s of the followers that wait for them."""
+        """Put the replies to forwarded requests into the next `Accept` for the follower that forwarded them, so that
+        they need not wait for the round to end.
+        """
         load, size_bytes = self._node.load, 0
         for follower in self._followers:
             if follower.refusals or not follower.read_only_until_ms < now_ms < follower.responsive_until_ms:
@@ -316,7 +326,7 @@ class Leader:
             self._replies = others
 
     def _fastest(self) -> list[_Follower]:
-        """The followers that complete a majority soonest."""
+        """Return the followers that are likely to answer first, as many as a majority needs."""
         peers, origin, self._origin = self._node.peers, self._origin, 0
         now_ms = self._node.ports.clock.monotonic_ms()
 

@@ -34,7 +34,8 @@ class Loads:
         self._node = node
         self._registers = node.storage.registers
         self.epoch = 0
-        """Counts the calls of `forget`. A load or comparison counts only if it began and ended in one epoch."""
+        """Counts the calls of `forget`. A load or comparison is valid only if this number did not change while it ran.
+        """
         self._loaded: set[bytes] = set()
         self._compared: dict[tuple[int, int], set[int]] = {}
         """For each (replica placement, partition), the other voters whose records anti-entropy has fetched."""
@@ -90,8 +91,9 @@ class Loads:
         return key in self._loaded
 
     def load(self, keys: list[bytes], timeout_ms: int, then: Callable[[list[int]], None]) -> None:
-        """Load `keys` from a majority. Then call `then` with the members whose missing answers made that fail. With an
-        empty list, the caller may run its request again."""
+        """Read `keys` from a majority, and then call `then`. Its argument lists the members that made the read fail by
+        not answering. If the list is empty, the caller may run its request again.
+        """
 
         async def load_all() -> list[int]:
             missing = await concurrently(self._load(key, timeout_ms) for key in keys)

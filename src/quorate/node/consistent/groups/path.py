@@ -1,4 +1,4 @@
-"""Brings the gets and writes of `conflicts=none` keys to their group's leader.
+"""Routes the gets and writes of `conflicts=none` keys to their group's leader.
 
 Any node accepts any request, and a follower relays it to the leader. If the leader is down, silent or refuses, the
 voter that is waiting for its answer takes over. The client's node may then safely resend a write to the new leader
@@ -79,7 +79,7 @@ class GroupPath(Path):
             done(key)
 
     def _targets(self, request: Request) -> tuple[list[int], bool]:
-        """The voters to ask, and whether this node takes over if the first one fails."""
+        """Return the voters to forward the request to, and whether this node takes the lead if the first fails."""
         groups, own = self.groups, self.ports.number
         voters = groups.voters_of(request.placement)
         is_full = isinstance(request, Put) and self._is_read_only_for(request)

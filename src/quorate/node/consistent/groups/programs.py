@@ -74,8 +74,9 @@ class GroupKeys:
     def __init__(
         self, now_ms: int, begin: Callable[[KeyName, GroupKeys], KeyWrite | None], watched: Container[bytes]
     ) -> None:
-        """`begin` opens a key, or returns None if the leader cannot use it now. `watched` are the storage keys that
-        blocked clients are watching."""
+        """`begin` prepares a key for reads and writes, or returns None if the leader cannot use that key now. `watched`
+        are the storage keys that blocked clients are watching.
+        """
         self._watched = watched
         self._now_ms = now_ms
         self.clock = _StoppedClock(now_ms)
@@ -92,7 +93,9 @@ class GroupKeys:
         """True if a program has changed a key, and was not undone."""
         self.is_declined = False
         self.is_postponed = False
-        """True if the running program was declined, but may run first in another batch."""
+        """True if the running program was declined for lack of time or room in this batch, and may run at the start of
+        another.
+        """
         self.is_held = False
         """True if the running program was declined because another transaction holds a key."""
         self.unloaded: list[bytes] = []
@@ -135,7 +138,9 @@ class GroupKeys:
     def conclude(
         self, request: PutRequest, delivery: Delivery, reply: bytes | None
     ) -> tuple[PutResult, list[KeyWrite]]:
-        """End a program that came without a batch. Returns the result of its put, and the keys that it depends on."""
+        """End a program that arrived on its own, not in a batch. Returns the result of the put that carried it, and the
+        keys that this result depends on.
+        """
         first = self.first
         assert first is not None
         changed = [name for name, one in self._keys.items() if one.value.dot is not None or one.open_value is not None]
@@ -148,7 +153,7 @@ class GroupKeys:
             result = NOT_RUN
         elif changed and first.value.record is None:
             # Storing the reply in an absent key would create a tombstone, and so abort any WATCH of that key. Have the
-            # sender retry with a changed key as the first.
+            # sender retry, addressing the program to a key that it changes.
             result = PutResult(EMPTY_CONTEXT, 0, changed[0], False)
         if result.done:
             self.keep_program(self.changed())

@@ -55,7 +55,9 @@ class Challenge:
         return not self._is_refused and 0 < self._target == self._groups.answering_leader(self._placement)
 
     def replace_target(self) -> bool:
-        """Take over, unless another voter has just done so. False if the request has no new leader to go to."""
+        """Take the lead from the failed leader, unless another voter has just done so. Returns False if the request has
+        no new leader to go to.
+        """
         if self._target and self._groups.answering_leader(self._placement) not in (0, self._target):
             return True
         return not self.target_stays() and self._groups.take_over(self._placement)
@@ -123,7 +125,9 @@ class WriteRepeats(RepeatById):
         return REPEAT if self._is_numbered and failure.kind == "unknown" and self._challenge.on_refused() else USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
-        """The retry budget protects slow replicas from extra load, so it does not apply if the target has stopped."""
+        """True if the write may be sent again. The retry budget protects slow replicas from extra load, so it does not
+        apply if the target has stopped.
+        """
         if self._leads_for_sender or (self._is_numbered and has_target_stopped):
             return True
         if self._is_numbered and self._placement.spans_regions:

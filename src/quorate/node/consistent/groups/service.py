@@ -52,7 +52,7 @@ class Groups:
         self._voters: dict[Placement, tuple[int, ...]] = {}
         self._version = node.view.version
         self._drained: set[tuple[int, ...]] = set()
-        """The former groups that are known to have drained under this ring (`handover`)."""
+        """The former groups that are known to have handed over all their log entries under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
         self.pause = LeaderPause(node, self.groups)
         self._is_stopping = False
@@ -94,12 +94,16 @@ class Groups:
         return group
 
     def takes_part(self) -> bool:
-        """True if this node serves, and has forgotten no vote under its present ring."""
+        """True if this node can act as a voter: it serves, its disk works, and it has forgotten no vote cast under the
+        current ring.
+        """
         node = self._node
         return node.view.serves and not node.read_only_mode.broken and not node.storage.registers.has_forgotten()
 
     def can_vote(self) -> bool:
-        """True if this node `takes_part`, and has recovered every tail that it may have lost."""
+        """True if this node can act as a voter (`takes_part`), and has recovered every group's log that it may have
+        lost.
+        """
         return self.takes_part() and not self._forgotten_tails()
 
     def known_leader(self, voters: tuple[int, ...]) -> int:
@@ -137,7 +141,7 @@ class Groups:
         return usable if self.takes_part() else [voter for voter in usable if voter != own]
 
     def first_other(self, voters: tuple[int, ...]) -> list[int]:
-        """The first voter of `route` that is not this node, if there is one."""
+        """Return a list with the first voter in `route` other than this node. It is empty if there is none."""
         leader, own = self.known_leader(voters), self._node.ports.number
         return [leader] if leader and leader != own else [voter for voter in self.route(voters) if voter != own][:1]
 
@@ -303,7 +307,9 @@ class Groups:
         return not former or former in self._drained
 
     def undrained(self) -> list[tuple[int, ...]]:
-        """The former groups that the end of the plan must wait for. They are asked to drain."""
+        """Return the former groups that still have to hand over their log entries before the plan can end, and ask them
+        to do so.
+        """
         self.on_ring()
         found = [voters for voters in former_groups(self._view) if voters not in self._drained]
         for voters in found:
@@ -359,7 +365,9 @@ class Groups:
         self._look_soon()
 
     def _hurry(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
-        """Ask the group's leader, or a voter that can become it, to make its entries stable and to drain."""
+        """Ask the group's leader, or a voter that can take the lead, to make the log entries stable and hand over any
+        that a plan moves.
+        """
         self.on_ring()
         node, now_ms = self._node, self._node.ports.clock.monotonic_ms()
         if not is_urgent and now_ms < self._hurried_ms.get(voters, -LOOK_MS) + LOOK_MS / 2:
@@ -494,9 +502,10 @@ class Groups:
             group.on_term(term)
 
     def _on_hurry(self, member: int, message: Hurry, group: Group, age_ms: float) -> None:
-        """Handle a request to lead. If the sender knows the current term, it must be unable to reach the leader, so
-        this node takes over. A sender with an older term is sent the current one, unless that ended with its ring
-        version."""
+        """Handle a request to take the lead. A sender that knows the current term must be unable to reach the leader,
+        so this node takes over. A sender with an older term is told the current one, unless that term belongs to an
+        earlier ring version.
+        """
         tail, version, leader = group.tail, message.ring_version, self.known_leader(group.tail.voters)
         # A leader that can no longer vote sends no term. If it sends an older term, the request predates its takeover.
         has_no_leader = leader in (0, self._node.ports.number) or (leader == member and message.term == NO_BALLOT)

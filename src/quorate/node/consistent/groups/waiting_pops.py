@@ -20,7 +20,9 @@ from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.requests import Delivery
 
 _DISCONNECTED: Final = Failure("overloaded", "the connection to the key's leader was interrupted; try again")
-"""This failure is "overloaded", because "unavailable" would make a follower that has relayed the pop take the lead."""
+"""The error for a waiting pop whose sender has disconnected. It is "overloaded", because "unavailable" would make a
+follower that has relayed the pop take the lead.
+"""
 
 
 class _Pop:
@@ -37,7 +39,9 @@ class WaitingPops:
         self.pops: list[_Pop] = []
         """The waiting pops, oldest first. A pop never waits here for a key that an older client is already watching."""
         self._watch_due_ms: dict[bytes, float] = {}
-        """The keys whose pops have just stopped waiting, with the time by which their watches should be here."""
+        """The keys whose pops have just stopped waiting here, each with the time by which their clients should have
+        begun to watch the key.
+        """
         self._has_timer = False
 
     def hold(self, batch_key: bytes, request: WaitingRequest, delivery: Delivery, keys: list[bytes]) -> bool:

@@ -59,7 +59,9 @@ class Backfill(Component):
         return None if await self._backfill_round() else RETRY_MS
 
     async def _backfill_round(self) -> bool:
-        """Advance all builds in turn, so that a large bucket does not delay a small one. False means retry later."""
+        """Give each unfinished index one step in turn, so that a large bucket does not delay a small one. Returns False
+        if the caller must retry later.
+        """
         failed: list[Build] = []
         while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
             for build in builds:

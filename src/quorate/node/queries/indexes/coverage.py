@@ -13,7 +13,9 @@ from quorate.node.queries.listing.scanner import Scanner
 
 
 def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
-    """The partitions in `asked` in which this replica has stored and indexed every record of the bucket `stored`."""
+    """Return those of the partitions `asked` in which this replica has stored and indexed every record of the bucket
+    `stored`.
+    """
     bucket, bootstrap = node.view.bucket(stored), node.bootstrap
     placements, done = bucket.placements, build.partitions_done(node.view.ring.partitions)
 

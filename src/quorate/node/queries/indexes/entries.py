@@ -68,7 +68,7 @@ _ENTRY: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 KEPT_BYTES_MAX: Final = 4 * MIB
 _ENTRY_BYTES: Final = 200
-"""Estimated memory of a remembered entry, in addition to the length of its key."""
+"""The estimated memory that a remembered index entry takes, in addition to the length of its key."""
 
 
 class IndexEntries:
@@ -85,7 +85,7 @@ class IndexEntries:
         self._declared_indexes: Mapping[bytes, tuple[Index, ...]] = {}
         self._of_bucket: dict[bytes, list[Build]] = {}
         self.builds: dict[int, Build] = {}
-        """The current builds, by the id of their index."""
+        """This node's copy (*build*) of each current index, by the id of the index."""
         self.on_work: Callable[[], None] = lambda: None
         """Called when there may be records to index, or rows to remove."""
         self.removals = Removals(ports.clock)
@@ -164,7 +164,9 @@ class IndexEntries:
     def changes(
         self, builds: Sequence[Build], key: bytes, stored: bytes | None, is_new: bool = False
     ) -> list[WriteOperation]:
-        """The writes that update the index rows of `key` for its `stored` record. `is_new`: the key has no rows yet."""
+        """Return the writes that bring the index rows of `key` up to date with its `stored` record. Set `is_new` if the
+        key has no rows yet.
+        """
         body, batch = self._body(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
         record = None if body is None else self._record(body)

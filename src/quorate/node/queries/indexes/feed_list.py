@@ -69,7 +69,8 @@ class Feed(Build):
         self._run = int.from_bytes(new_number(ports, index), "big")
         self._last = ends[-1][1] if ends else 0
         self.due_ms = 0
-        """No timer is due before this Unix time."""
+        """A lower bound, in Unix milliseconds, on when a key of the feed next expires or an old entry must be deleted.
+        """
         self.watchers: dict[int, Callable[[], None]] = {}
         """For each member that has read the list since it last grew, the callback that notifies that member."""
         ports.engine.write([self._head()])

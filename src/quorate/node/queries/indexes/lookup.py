@@ -74,7 +74,8 @@ class Lookup(Component):
                 )
             is_stale = any(answer.status == Status.STALE_RING for answer in answers.values())
             if failure is not None and version == self._view.version and not is_stale:
-                # A page that has begun keeps its set of members. So do not suggest a retry once others have caught up.
+                # All requests for one page must ask the same members, so a retry would not help even after other
+                # members have caught up.
                 return replace(failure, retry_after_ms=0) if request.members else failure
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")
@@ -134,8 +135,8 @@ class Lookup(Component):
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
             if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
-            # A query usually asks again (with `removed_ms`) because listed keys had expired, so delete their entries
-            # now. DynamoDB indexes skip this.
+            # A query usually asks again for the same page (`removed_ms` is then set) because some listed keys had
+            # expired, so delete their entries now. DynamoDB indexes skip this.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
             limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
             entries, upto = self._entries.list_entries(

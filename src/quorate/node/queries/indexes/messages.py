@@ -73,6 +73,6 @@ class FeedAsk(PeerMessage, frozen=True, tag=134):
 
 
 class FeedChanged(PeerMessage, frozen=True, tag=136):
-    """Reports that the sender's list has grown since the receiver last sent a `FeedAsk`."""
+    """Reports that the sender's change feed has new entries since the receiver last sent a `FeedAsk`."""
 
     bucket: Bucket

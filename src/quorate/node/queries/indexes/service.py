@@ -51,7 +51,7 @@ class IndexService(Component):
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
 
     def load(self) -> None:
-        """Resume the stored builds and feeds. Raises `StorageError`."""
+        """Resume the index builds and change feeds that are stored on disk. Raises `StorageError`."""
         self.backfill.load()
         self._feeds.on_ring()
 

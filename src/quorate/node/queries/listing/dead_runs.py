@@ -31,9 +31,9 @@ class Run(NamedTuple):
     low: bytes
     high: bytes
     digest_up: int
-    """The XOR of the digests of all records but `low`."""
+    """The XOR of the digests of the run's records, except the one at `low`."""
     digest_down: int
-    """The XOR of the digests of all records but `high`."""
+    """The XOR of the digests of the run's records, except the one at `high`."""
     dead_ms: int
     """The Unix time since which all records in the run have been dead."""
 
@@ -81,7 +81,9 @@ class SkippingScan:
         self._last_skipped_key = b""
         """The last key that was left out."""
         self._first = b""
-        """The first key of the run that is being collected, or empty if the previous record was not left out."""
+        """The first key of the current run of deleted or expired records, or empty if the previous record was not left
+        out.
+        """
         self._run_digest = 0
         """The XOR of the digests of the run's records after `_first`."""
         self._first_digest = self._count = self._dead_ms = 0
@@ -106,7 +108,9 @@ class SkippingScan:
                 return
 
     def leave_out(self, key: bytes, digest: int, dead_ms: int) -> bytes:
-        """Leave out the current record, and the known runs that follow it. Returns the last key left out."""
+        """Leave the current record out of the listing, along with any known runs of dead records that directly follow
+        it. Returns the last key left out.
+        """
         self.digest ^= digest
         run = self._run_from(key)
         if self._first:
@@ -132,7 +136,9 @@ class SkippingScan:
         return Run(self._first, last, self._run_digest, back, self._dead_ms)
 
     def _run_from(self, key: bytes) -> Run | None:
-        """The run that begins at `key` in the scan's direction, if the scan may leave out all of it."""
+        """Return the known run of dead records that begins at `key` in the scan's direction, if the scan may leave out
+        all of it.
+        """
         runs = self._known.runs
         at = bisect_left(runs, key, key=_low) - self._reverse
         if not 0 <= at < len(runs):

@@ -56,7 +56,7 @@ class EmptyPartitions(Component):
         self._scanner = scanner
         self._roots = struct.Struct(f">{node.view.ring.partitions}Q")
         self._when_empty: dict[object, list[bytearray]] = {}
-        """For each recent listing, the roots that the partitions had when it found them empty."""
+        """For each recent listing, the Merkle roots that the partitions had when that listing found them empty."""
         self._surveyed_ms = 0
         self._sets_of = lru_cache(16)(_replica_sets_of)
         serve(self._peers, RootsAsk, self._answer)

@@ -71,7 +71,7 @@ from quorate.storage.record_cache import Stored
 from quorate.values.versions.algebra import resolve_last_write_wins
 
 SETTLED_MS: Final = 500
-"""A delete of this age has normally reached all replicas."""
+"""A delete that is at least this old has normally reached all replicas."""
 _TEMPORARY_STATUSES: Final = (Status.NOT_READY, Status.STALE_RING)
 
 Place = tuple[int, bytes]
@@ -133,7 +133,9 @@ class Listing:
         """Those of `_silent_replicas` that are up, but are still catching up or have a newer ring than this node."""
         self._leaves_out = not request.deleted
         self._differed_at: bytes | None = None
-        """How far the replicas' lists reached when they last disagreed on which deleted records they had skipped."""
+        """The key at which the replicas' lists ended when they last disagreed on which deleted records they had
+        skipped.
+        """
         self._width = SCAN_PARTITIONS_MAX
         """How many partitions the next request asks for. It shrinks if replies cover only a few."""
         self._survey: Survey | None = None
@@ -525,7 +527,8 @@ class Listing:
 
 
 def merge_partition(lists: list[ScannedPartition], reverse: bool = False) -> tuple[list[ScannedKey], bytes | None]:
-    """Merge several replicas' lists of one partition. Also returns the last key that all have reached (None: the end).
+    """Merge several replicas' lists of one partition. Also returns the last key that all lists cover, or None if all
+    reach the end of the partition.
 
     A merged key is live if any replica lists it as live, and has `UNKNOWN_DIGEST` unless all list the same digest.
     """

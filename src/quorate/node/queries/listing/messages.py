@@ -74,7 +74,7 @@ class Scan(PeerRequest, frozen=True, tag=8):
     reverse: bool = False
     """True to list the keys in descending order."""
     horizon_ms: Count = 0
-    """Leave out the records that were already dead at this Unix time. With 0, none are left out."""
+    """Leave out the records that were already deleted or expired at this Unix time. With 0, none are left out."""
 
     replies = (ScanReply,)
 

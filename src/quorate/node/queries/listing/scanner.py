@@ -66,8 +66,9 @@ def _name(listed: bytes, stored_key: bytes) -> bytes:
 
 
 def _dead_ms(record: Record, horizon_ms: int) -> int:
-    """A Unix time since which `record` has been deleted or expired, and unchanged. 0 if it was still live at
-    `horizon_ms`, or was written later."""
+    """Return a Unix time since which `record` has been deleted or expired, and unchanged. Returns 0 if the record was
+    still live at `horizon_ms`, or was written later.
+    """
     written_ms = context_of(record).time >> LOGICAL_BITS
     if written_ms > horizon_ms or lives(record, horizon_ms):
         return 0
@@ -163,8 +164,9 @@ class Scanner:
         return ScannedPartition(partition, keys, True, crossing.digest)
 
     def _rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Scan a range of stored records. A long forward scan reads ahead, or each time slice would yield only a few
-        keys for a round trip between nodes."""
+        """Scan a range of stored records. A long forward scan reads ahead. Otherwise its time would run out after a few
+        keys, and each of those short lists would cost a round trip between nodes.
+        """
         engine = self._node.ports.engine
         if reverse or limit < SCAN_CHUNK_RECORDS:
             return engine.scan(Space.DATA, begin, end, reverse)

@@ -39,7 +39,7 @@ ROWS: Final = b"expiries "
 CHECK_MS: Final = 100
 _RETRY_MS: Final = 1_000
 _LATE_MS: Final = 10_000
-"""A record that arrives more than this long after its expiry gets no row."""
+"""No expiry is announced for a record that arrives more than this long after it has expired."""
 _FIRED_MAX: Final = 100_000
 _END: Final = b"\xff\xff\xff"
 _KEY: Final = b"k"
@@ -64,14 +64,19 @@ class Expiries:
         self._node, self._announce = node, announce
         self._ports, self._commits = node.ports, node.storage.commits
         self._run = b""
-        """The prefix of the current run's rows. Empty while no node listens."""
+        """The key prefix of the expiry rows that belong to the current period of listening. Empty while no node
+        listens.
+        """
         self._since_ms = self._next_ms = 0
-        """When the current run began, and a lower bound on the time of its earliest row."""
+        """`_since_ms` is when the current period of listening began, and `_next_ms` is a lower bound on its earliest
+        expiry.
+        """
         self._scan_position = _END
         self._fired_rows: set[bytes] = set()
-        """The rows that were due before the scan reached their keys. The scan must not add them again."""
+        """The expiry rows that became due before the initial scan reached their keys. The scan must not add them again.
+        """
         self._removed = ROWS
-        """The position up to which the rows of earlier runs have been deleted."""
+        """The key up to which the expiry rows from earlier periods of listening have been deleted."""
         self._scan_task = node.ports.tasks.add("expiry-scan", self._scan)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
         node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run else [])

@@ -44,8 +44,9 @@ _DOUBT_MS: Final = 2_000
 """For this long after a call of `doubt`, listeners are told that they may have missed changes, because a write with an
 unknown outcome may still take effect."""
 _FEED_EVENTS: Final = {b"del": b"del", b"rename_from": b"del", b"expired": b"expired"}
-"""A bucket with a change feed also publishes events that the settings leave out. This maps their names to the names
-that are published. Any other such event is published as `set`."""
+"""Maps event names to the names that are published for a bucket with a change feed. Such a bucket also publishes the
+events that the settings leave out, and those not listed here are published as `set`.
+"""
 
 
 class _Lease(msgspec.Struct):
@@ -150,7 +151,9 @@ class NotificationService:
         self._peers.send(member, ListenReply(message.id, self._lease(member, message.interest), usable))
 
     def _lease(self, member: int, interest: int) -> int:
-        """Grant or renew a lease, and return its sequence number."""
+        """Register `member` as a listener for another `LEASE_MS`, and return the sequence number by which it detects
+        lost messages.
+        """
         now_ms = self._ports.clock.monotonic_ms()
         lease = self._leases.get(member) or _Lease(self._ports.rng.below(1 << 52))
         self._leases[member] = lease
@@ -187,7 +190,7 @@ class NotificationService:
             reply()
 
     def renew(self, reply: Callable[[], None] = lambda: None) -> None:
-        """Renew this node's leases, if it has clients that listen."""
+        """Renew this node's registration as a listener at every member, if it has clients that listen."""
         interest = 0 if self._front_end is None else self._front_end.interest()
         self._confirmed &= interest
         if not interest:

@@ -52,7 +52,7 @@ COPIES_IN_FLIGHT_MAX: Final = 32
 
 
 class _PlanEnded(Exception):
-    """Ends a walk, because its conversion is over or the node has stopped."""
+    """Ends the pass over a bucket's records, because the conversion is over or the node has stopped."""
 
 
 class Conversion(Component):
@@ -61,7 +61,9 @@ class Conversion(Component):
         self._streamer = RangeStreamer(node.parts)
         self._plan_bootstrap = plan_bootstrap
         self._rank: RingRank | None = None
-        """Identifies the running conversion by the ring that began it. A walk stops when this value changes."""
+        """Identifies the running conversion by the ring that began it. The pass over the records stops when this value
+        changes.
+        """
         self.finish_transactions: Callable[[bytes, Pending], Coroutine[Any, Any, bool]]
         """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
         self._records_read = 0
@@ -70,8 +72,9 @@ class Conversion(Component):
         )
 
     def on_ring(self) -> None:
-        """Call this with each new ring. It begins a walk if the ring has a conversion that this node has not yet worked
-        on."""
+        """Start converting this node's records if the ring has a conversion that this node has not yet worked on. Call
+        this with each new ring.
+        """
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
             self._rank = None
@@ -297,8 +300,8 @@ class Conversion(Component):
 
 
 async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: int) -> Record | None:
-    """Return `record` without the expired elements that would reappear (`values.conversion_rules`). None means: try
-    again.
+    """Return `record` without the expired elements that would reappear (`values.conversion_rules`). Returns None if the
+    caller must try again.
 
     A large collection gets a new tree of pages. Flagging the old tree would not work, because a merge could drop the
     flag.

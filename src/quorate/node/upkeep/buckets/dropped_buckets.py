@@ -57,7 +57,7 @@ class DroppedBuckets(Component):
         serve(self._peers, DroppedAsk, self._answer)
 
     def on_ring(self) -> None:
-        """Call this with each new ring. Passes begin once any bucket has been deleted or replaced."""
+        """Start removing records once any bucket has been deleted or replaced. Call this with each new ring."""
         self._late_writes.on_ring()
         self._task.wake()
 

@@ -45,7 +45,9 @@ BUCKETS_REMEMBERED_MAX: Final = 4_096
 
 
 class LateWrites(Component):
-    """Copies late writes when this node reconnects, and reports to peers how long ago a bucket was replaced."""
+    """Rescues the writes that this node made to a deleted bucket while cut off, and reports to peers how long ago a
+    bucket was replaced.
+    """
 
     def __init__(self, node: NodeContext, lone_writes: LoneWrites) -> None:
         super().__init__(node)

@@ -88,7 +88,7 @@ class VacantBuckets(Component):
             self._due_ms, self._idle_since = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
 
     async def _round(self) -> bool:
-        """Try to free some old entries. True if any was freed."""
+        """Try to remove some old bucket entries from the ring. Returns True if any was removed."""
         view = self._view
         names = await self._vacant_everywhere(self._candidates(), 0)
         if not names or not await self._decide(lambda present: _closed(present, names)):
@@ -216,8 +216,9 @@ def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
 
 
 def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
-    """The metadata with all closed buckets reopened. Those in `vacant` lose their entry, and a deleted DynamoDB table
-    also loses its bucket properties."""
+    """Return the metadata with all closed buckets reopened for writes. The buckets in `vacant` lose their entry in the
+    ring, and a deleted DynamoDB table also loses its bucket properties.
+    """
     table = present.bucket_epochs
     if not table.closed:
         raise CallerError("the buckets are open already")

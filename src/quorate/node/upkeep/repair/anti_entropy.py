@@ -45,8 +45,9 @@ class NodeAntiEntropy(AntiEntropy):
         self._last_ended_because = ""
 
     def on_ring(self) -> None:
-        """Call this with each new ring. It forgets peers that have left, and starts an exchange immediately if this
-        node needs data."""
+        """Forget the peers that have left, and start an exchange immediately if this node needs data. Call this with
+        each new ring.
+        """
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._is_bootstrap_waiting():
             self._last_with = {}

@@ -62,7 +62,9 @@ class PlanBootstrap(Component):
         self._has_work = False
         """True if the current plan requires this node to copy or convert any data."""
         self.urgent = False
-        """True if a source that this node still needs is reachable. Anti-entropy then runs without pauses."""
+        """True if a replica from which this node must still copy data is reachable. Anti-entropy then runs without
+        pauses.
+        """
         self._began_ms = 0.0
         self._given_ms = 0.0
         """When this node last received a complete partition."""

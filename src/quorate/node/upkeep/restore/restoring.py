@@ -110,8 +110,9 @@ class RestoreService(Component):
         return Admin({"empty": not found, **self._bucket_states()})
 
     def _bucket_states(self) -> dict[str, Any]:
-        """The cluster state that `quorate restore` needs before it merges a backup, for example to skip buckets that
-        are read-only or were replaced after the backup."""
+        """Return the state of the cluster that `quorate restore` needs before it merges a backup, for example to skip
+        buckets that are read-only or were replaced after the backup.
+        """
         metadata = self._view.metadata
         table = metadata.bucket_epochs
         stamps = self._storage.stamps.stamps
@@ -267,8 +268,9 @@ class RestoreService(Component):
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
     def _copies(self, write: _RestoredWrite, replies: dict[int, Any]) -> list[Record] | None:
-        """Decode the replicas' records of a key, including this node's. None if the replicas that did not answer form a
-        write quorum, since they could hold an acknowledged write that the others lack."""
+        """Decode the replicas' records of a key, including this node's. Returns None if the replicas that did not
+        answer form a write quorum, since they could hold an acknowledged write that the others lack.
+        """
         bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
         try:
             if write.placement.stores:
@@ -398,7 +400,8 @@ class _RestoredWrite:
         self.bucket: BucketView = view.bucket(name)
         self.reviving: Record | None = None
         """The record with all its siblings, if dropping all but the latest would make expired collection elements
-        reappear. Those elements must then be removed before it is sent. Otherwise None."""
+        reappear, and otherwise None. Those elements must be removed before the record is sent.
+        """
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = converted_record(record, "siblings", now_ms)

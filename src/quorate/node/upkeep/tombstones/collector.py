@@ -90,8 +90,7 @@ class TombstoneCollector(Component):
     """Leads the collection of this node's batches, and answers `CollectAsk` and `Collect` from other members."""
 
     def __init__(self, node: NodeContext, guests: Callable[[], bool]) -> None:
-        """`guests()` returns True while a node that has left the cluster is still connected, and so may hand over old
-        records."""
+        """`guests()` returns True while a node that has left the cluster may still hand over old records."""
         super().__init__(node)
         self._has_former_members = guests
         self.waiting = WaitingProofs()
@@ -105,9 +104,10 @@ class TombstoneCollector(Component):
         """How many records are overdue for removal because some member did not confirm: in the current pass of the
         sweep, and in the previous one."""
         self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
-        """Maps (leading member, stamp) to the monotonic time at which this node confirmed that batch's first round."""
+        """When (monotonic ms) this node first confirmed each batch of removals, by (leading member, the batch's stamp).
+        """
         self._prevented_by: list[int] = []
-        """The members that did not confirm the last attempted collection."""
+        """The members that did not confirm the last attempt to remove tombstones."""
         dispatch, on_request = node.peers.dispatch, partial(self._requests.add, self._answer)
         dispatch.register({CollectAsk: on_request, Collect: on_request, CollectReply: dispatch.on_reply})
 
@@ -135,8 +135,9 @@ class TombstoneCollector(Component):
         return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
 
     def on_pass_ended(self) -> None:
-        """Call this after each pass of the sweep. It restarts the count of unconfirmed records, because every pass
-        proposes them again."""
+        """Restart the count of unconfirmed records, because every pass of the sweep proposes them again. Call this
+        after each pass.
+        """
         self._stuck_in_last_pass, self._stuck = self._stuck, 0
 
     def waits_for(self) -> list[int]:
@@ -151,7 +152,7 @@ class TombstoneCollector(Component):
         return self.waiting.digests_between(lowest, highest, self._view.version)
 
     async def propose(self, batch: Batch) -> None:
-        """Begin the collection of a batch. Waits while too many batches are in progress."""
+        """Begin to garbage-collect a batch of records. Waits while too many batches are in progress."""
         assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
         while not self._has_room():
             await pause(self._ports, _ROOM_INTERVAL_MS)
@@ -188,7 +189,9 @@ class TombstoneCollector(Component):
         self._task.wake(quiet_ms)
 
     def _new_stamp(self, partitions: list[int], horizon_ms: int) -> int:
-        """Choose a stamp that none of this node's batches uses, even if several begin in the same millisecond."""
+        """Choose an id (*stamp*) for a new batch. It differs from those of this node's other batches, even if several
+        begin in the same millisecond.
+        """
         stamp = self._storage.stamps.next_stamp(partitions, self._view.ring.last_number, horizon_ms)
         while (self._ports.number, stamp) in self._confirmed_ms:
             stamp += 1
@@ -331,7 +334,7 @@ class TombstoneCollector(Component):
         if self._storage.commits.unsynced_waiters() >= IN_FLIGHT_REQUESTS_MAX:
             return Status.OVERLOADED
         if message.horizon_ms > self.horizon_ms() + self._ports.options.clock_skew_max_ms:
-            # The sender's horizon is well ahead of this node's, so one of the two clocks is wrong.
+            # The sender's cut-off time for removal is well ahead of this node's, so one of the two clocks is wrong.
             self._ports.count("collections_refused_by_clock")
             return Status.NOT_READY
         return Status.OK

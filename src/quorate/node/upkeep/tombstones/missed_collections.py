@@ -85,11 +85,14 @@ class MissedCollections(Component):
         """The properties of the buckets in the previous ring."""
         self._version = node.view.version
         self._missed_flags: list[bytes] = []
-        """The keys of the flags on disk that each record a missed change of buckets. While any is set, all partitions
-        must be cleaned."""
+        """The keys of the flags that are set on disk. Each flag records a change of buckets that this store has missed.
+        While any is set, all partitions must be checked for outdated records.
+        """
 
     def load(self) -> None:
-        """Resume an interrupted cleaning, once peers have had time to connect. Raises `StorageError`."""
+        """Resume an interrupted removal of outdated records, once peers have had time to connect. Raises
+        `StorageError`.
+        """
         self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
         flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
         self._missed_flags = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
@@ -125,7 +128,9 @@ class MissedCollections(Component):
         return max(self._ring_versions.values(), default=0)
 
     def on_state(self, peer: int, state: StoreState) -> None:
-        """Compare stamps with a peer that has connected. Raises `StorageError`."""
+        """Check whether a newly connected peer knows of a purge of tombstones that this store has missed. Raises
+        `StorageError`.
+        """
         self._ring_versions[peer] = state.ring_version
         if (
             self._ports.number == FOUNDER
@@ -136,8 +141,9 @@ class MissedCollections(Component):
         self.merge_stamps(state.stamps)
 
     def merge_stamps(self, stamps: Mapping[int, Stamps]) -> None:
-        """Merge a peer's stamps. Take each partition out of service in which they show that this store has missed a
-        collection. Raises `StorageError`."""
+        """Merge a peer's *stamps*, the ids of its latest purges of tombstones. Any partition in which this store has
+        missed a purge is taken out of service. Raises `StorageError`.
+        """
         now_ms = self._ports.clock.monotonic_ms()
         holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
         news = self._storage.stamps.merge_peer_stamps(stamps, 0 if holds_nothing else self._ports.number)
@@ -204,8 +210,9 @@ class MissedCollections(Component):
             self._peers.dispatch.unscreen()
 
     def _catch_up(self) -> None:
-        """Record that a partition no longer misses any collection, once it has been cleaned and has finished
-        bootstrapping."""
+        """Record that a partition has caught up with the purges that it missed, once its outdated records are removed
+        and it has finished bootstrapping.
+        """
         busy = self._bootstrap.held_back.keys() | self._bootstrap.partitions.keys()
         done = [partition for partition in self._storage.stamps.missed if partition not in busy]
         for partition in done:

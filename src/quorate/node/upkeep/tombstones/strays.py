@@ -39,7 +39,7 @@ from quorate.values.registers.registers import decode_register
 log = logging.getLogger(__name__)
 
 CLEAR_INTERVAL_MS = 2_000.0
-"""The time between two attempts to hand over strays."""
+"""The time between two attempts to hand over the records that this node no longer replicates."""
 
 
 Tree = tuple[int, int, int]

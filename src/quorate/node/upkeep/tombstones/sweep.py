@@ -116,8 +116,8 @@ class Sweep(Component):
         """Return the records that are due now, and set timers for the others. `chunk` may be outdated by now."""
         step_ms, now_ms = int(self.interval_ms()), self._ports.clock.wall_ms()
         horizon_ms = self._collector.horizon_ms()
-        # Timers are rounded down, so that the timers of one key coincide. Timers in the far future are left to a later
-        # scrub.
+        # Round the timers down, so that repeated visits to a key set the same timer. Timers in the far future are left
+        # to a later scrub.
         times = range(horizon_ms - horizon_ms % step_ms, now_ms + 2 * self._ports.options.scrub_interval_ms, step_ms)
         due: dict[bytes, Record] = {}
         for copy in chunk.copies:

@@ -18,7 +18,7 @@ Entry = tuple[bytes, int]
 
 _PROOF_BYTES: Final = 500
 _PARTITION_BYTES: Final = 50
-"""The memory that a proof takes for each of its partitions. `_PROOF_BYTES` is its fixed overhead."""
+"""The memory that a queued batch takes for each of its partitions. `_PROOF_BYTES` is the batch's fixed overhead."""
 _decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 

@@ -47,7 +47,9 @@ def _draws(by_peer: dict[int, RoundTrips], peers: Sequence[int]) -> dict[int, tu
 
 
 def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
-    """The figures for every combination of R and W. The bucket's own, `r` and `w`, is marked as current."""
+    """Return the freshness and latency figures for every combination of R and W. The bucket's own `r` and `w` are
+    marked as current.
+    """
     n = trials.replicas
     read_waits = [_NO_WAIT, *(_quantiles(waits) for waits in trials.read_waits[1:])]
     write_waits = [_quantiles(waits) for waits in trials.write_waits]

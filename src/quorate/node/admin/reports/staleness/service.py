@@ -32,7 +32,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.one_way_latencies import LatencySummary
 
 _Kind = tuple[int, bool]
-"""(n, whether writes are fsynced) of a bucket. Buckets with the same pair share one simulation."""
+"""A bucket's n, and whether its writes are fsynced. Buckets that agree in both share one simulation."""
 
 
 class _ComputedFigures(NamedTuple):
@@ -140,7 +140,9 @@ class Staleness(Component):
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
-        """Sample the partitions that this node coordinates, evenly, and return the other replicas of each."""
+        """Pick an evenly spaced sample of the partitions that this node coordinates, and return the other replicas of
+        each.
+        """
         own = [placement.other_read_replicas for placement in view.placements if placement.coordinates]
         if not own:
             return []

@@ -19,12 +19,13 @@ import msgspec
 from quorate.node.common.parts.one_way_latencies import BUCKETS, Draw, bucket_of
 
 TIMES_MS = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0)
-"""Times after the acknowledgement for which the share of fresh reads is counted."""
+"""The times after a write's acknowledgement at which the share of fresh reads is reported."""
 
 
 class Link(msgspec.Struct, frozen=True):
-    """Sampling functions for the one-way latencies between a coordinator and one other replica: `away` to the replica,
-    and `back`."""
+    """Functions that sample the one-way latencies between a coordinator and one other replica. The `_away` functions
+    are for the trip to the replica, and the `_back` functions for the reply.
+    """
 
     write_away: Draw
     write_back: Draw
