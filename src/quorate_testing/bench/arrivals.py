@@ -7,8 +7,8 @@ In an *open loop*, operations are due on a fixed schedule, however long the earl
 an operation was due, even if the load generator itself was late (no coordinated omission). Operations beyond
 `IN_FLIGHT_MAX` are not sent, and fail as `NotSent`.
 
-Every `TICK_S`, the open loop starts the operations that are due, so it adds up to one tick to each latency. The timers
-of the event loop are no finer: a shorter wait would keep a processor busy that nodes on the same machine could use.
+Every `TICK_S`, the open loop starts the operations that are due, so it adds up to one tick to each latency. The event
+loop has no finer timers, and busy waiting would take a core from nodes on the same machine.
 
 Rejected: random (Poisson) arrivals. They are more realistic, but make short runs harder to compare.
 """
@@ -49,7 +49,7 @@ async def closed_loop(
                 await operation()
             except QuorateError as error:
                 to.failed(sent - began, kind, type(error).__name__)
-                # If the cluster refuses requests immediately, a busy loop would take its CPU time.
+                # Pause, because retrying immediate refusals in a busy loop would take CPU time from the cluster.
                 await asyncio.sleep(0.01)
             else:
                 to.succeeded(sent - began, kind, time.perf_counter() - sent)

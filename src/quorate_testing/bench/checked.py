@@ -49,13 +49,13 @@ class CheckedBench(Bench):
         super().__init__(bucket, load)
         self._choose_from(self._own_keys)
         self._written: dict[bytes, int] = {}
-        """The highest number that was ever put under a key, acknowledged or not."""
+        """For each key, the highest sequence number that any put has carried, acknowledged or not."""
         self._acknowledged: dict[bytes, int] = {}
         self._contexts: dict[bytes, str | None] = {}
         self._busy: set[bytes] = set()
 
     async def verify(self) -> Verdict:
-        """Read every key."""
+        """Read each of this process's keys, and count those that are unreadable or have lost an acknowledged put."""
         verdict = Verdict(len(self._own_keys))
         keys = iter(self._own_keys)
 
@@ -109,5 +109,5 @@ class CheckedBench(Bench):
 
 
 def newest(got: Any) -> int:
-    """The highest number among the siblings of a get; 0 if there are none."""
+    """Return the highest sequence number among the siblings that a get returned, or 0 if it found none."""
     return max((int.from_bytes(sibling.data[:NUMBER_BYTES], "big") for sibling in got.siblings), default=0)

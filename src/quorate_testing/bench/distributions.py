@@ -1,8 +1,9 @@
 """Chooses the next key: uniform, or zipfian or latest as in YCSB, the Yahoo! Cloud Serving Benchmark.
 
-YCSB draws zipfian ranks out of 10^10, and spreads them over the keys by a hash. So the hottest key gets one request in
-26, however many keys there are. Ranks follow Gray et al., "Quickly generating billion-record synthetic databases"
-(SIGMOD 1994): one random number and one power each. The hash is not YCSB's, so other keys are the hottest.
+YCSB draws one of 10^10 popularity ranks from a zipfian distribution, and hashes the rank to a key. So the hottest key
+gets one request in 26, however many keys there are. Ranks follow Gray et al., "Quickly generating billion-record
+synthetic databases" (SIGMOD 1994): each draw costs one random number and one exponentiation. Our hash differs from
+YCSB's, so different keys are the hottest.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from typing import Final
 LATENCY_US_MAX: Final = 600_000_000
 _DIGITS: Final = 3
 _HALF_BITS: Final = 10
-"""Three digits need 2^10 buckets for each doubling of the value."""
+"""Three significant digits need 2^10 histogram buckets for each doubling of the value."""
 _ENVELOPE: Final = struct.Struct(">II")
 _HEADER: Final = struct.Struct(">IIIIQQd")
 _COMPRESSED_COOKIE: Final = 0x1C849314
@@ -25,7 +25,7 @@ _BYTES_MAX: Final = 1 << 20
 
 
 def encode(latencies_us: Mapping[int, int]) -> str:
-    """Encode the number of operations for each latency. The text is empty if there were none."""
+    """Encode a mapping from latency to number of operations as base64 text. An empty mapping gives empty text."""
     counts = Counter[int]()
     for latency_us, count in latencies_us.items():
         counts[_bucket_index(min(LATENCY_US_MAX, max(1, latency_us)))] += count

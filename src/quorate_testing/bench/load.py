@@ -42,7 +42,7 @@ class Load(msgspec.Struct, frozen=True):
     value_bytes: int = 1000
     keys: int = 20_000
     warm_up: float = 1.0
-    """Seconds before each phase that are not measured."""
+    """Seconds of unmeasured load before each phase."""
     rate: float | None = None
     """Operations per second of an open loop. None: a closed loop with `concurrency` workers."""
     windows: float | None = None
@@ -89,7 +89,7 @@ class Bench:
         self._stopped = True
 
     async def preload(self) -> PhaseRecorder | None:
-        """Write this process's keys. Returns the measurements if this phase is to be reported.
+        """Write each of this process's keys once. Returns None; the YCSB subclass returns measurements.
 
         Raises the `QuorateError` of a key that fails `PRELOAD_ATTEMPTS` times.
         """

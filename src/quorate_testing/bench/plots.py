@@ -20,7 +20,7 @@ NINES_MAX: Final = 6
 
 
 def plot(runs: dict[str, Results], path: Path) -> None:
-    """Draw all phases of the runs, which are given by title, into an SVG or PNG file. Raises `CallerError`."""
+    """Draw all phases of `runs`, which maps titles to results, into an SVG or PNG file. Raises `CallerError`."""
     suffix = path.suffix.lower()
     if suffix not in (".svg", ".png"):
         raise CallerError(f"cannot draw {path.name}: name a file that ends in .svg or .png")
@@ -69,7 +69,7 @@ def _draw_latencies(axes: Any, curves: list[tuple[str, Phase]]) -> None:
 
 def _draw_throughput(axes: Any, curves: list[tuple[str, Phase]]) -> None:
     for title, phase in curves:
-        # The window in which the phase ended is incomplete, and would look like a collapse.
+        # Omit the phase's last window if it is incomplete, because it would look like a collapse in throughput.
         windows = phase.windows[: max(1, int(phase.recorded.seconds / phase.recorded.window_s + 0.01))]
         seconds, rates = [window.at_s for window in windows], [window.ops_per_s for window in windows]
         axes.plot(seconds, rates, label=title, marker="." if len(windows) < 3 else "")

@@ -44,7 +44,7 @@ class Cluster(NamedTuple):
 
 
 class ProcessLost(QuorateError):
-    """A process of the load has ended unexpectedly."""
+    """A load-generating process has ended unexpectedly."""
 
 
 def bucket_properties(cluster: Cluster, conflicts: str | None) -> dict[str, Any]:
@@ -119,7 +119,7 @@ class _LoadProcess:
 
 
 def send(pipe: Connection, message: object) -> None:
-    """Raises `ProcessLost` if the other process has ended."""
+    """Send a message to another process. Raises `ProcessLost` if that process has ended."""
     try:
         pipe.send(message)
     except ConnectionError:
@@ -127,7 +127,7 @@ def send(pipe: Connection, message: object) -> None:
 
 
 def receive(pipe: Connection) -> Any:
-    """Raises `ProcessLost` if the other process has ended."""
+    """Wait for a message from another process. Raises `ProcessLost` if that process has ended."""
     try:
         return pipe.recv()
     except (EOFError, OSError):  # A process that dies in the midst of a message, or with one unread, causes an OSError.

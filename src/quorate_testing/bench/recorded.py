@@ -1,7 +1,7 @@
 """Records the outcomes of one benchmark phase, and computes its throughput, latency percentiles and errors.
 
-Operations are counted in the window in which they were *due*, which is where their latency starts. So an operation that
-hangs shows in the window in which its user was waiting. Without windows, the whole phase is one window.
+A phase can be divided into time *windows*. An operation counts in the window of its scheduled start, from which its
+latency is measured. So a stall appears in the window in which it began. Without windows, the whole phase is one window.
 
 Latencies have a resolution of 1 µs, or of 100 µs from 100 ms upwards. Counts of several processes can be added up
 without loss. Failed operations have no latency, and are counted by the class of their error.
@@ -24,7 +24,7 @@ READS: Final = ("get", "read")
 
 
 class Tally(msgspec.Struct):
-    """Outcomes of the operations of one kind in one window."""
+    """The latencies and errors of one kind of operation in one time window."""
 
     latencies_us: defaultdict[int, int] = msgspec.field(default_factory=lambda: defaultdict(int))
     """The number of operations for each latency. A `Counter` would cost each operation half a microsecond more."""
@@ -36,7 +36,7 @@ _Entry = tuple[tuple[int, str], Tally]
 
 
 class PhaseRecorder:
-    """The outcomes of one phase."""
+    """Records the latencies and errors of one benchmark phase, and reports statistics about them."""
 
     def __init__(self, phase: str, window_s: float = math.inf) -> None:
         self.phase = phase
@@ -68,7 +68,7 @@ class PhaseRecorder:
                 mine.latencies_us[latency_us] += count
 
     def report(self) -> dict[str, Any]:
-        """The figures of the whole phase, and of each kind of operation."""
+        """Return throughput, latency and errors for the whole phase, and for each kind of operation."""
         return {
             "phase": self.phase,
             "unix_ms": self._began_unix_ms,
@@ -78,7 +78,7 @@ class PhaseRecorder:
         }
 
     def windows(self) -> list[dict[str, Any]]:
-        """The figures of each window, including those in which nothing was done."""
+        """Return throughput, latency and errors for each time window, including windows without operations."""
         places = self._by_window()
         return [
             {
@@ -91,7 +91,7 @@ class PhaseRecorder:
         ]
 
     def histograms(self) -> dict[str, Any]:
-        """The histograms that the figures come from, by kind of operation and by window."""
+        """Return the encoded latency histograms, by kind of operation and by time window."""
         return {
             "phase": self.phase,
             "began_unix_ms": self._began_unix_ms,

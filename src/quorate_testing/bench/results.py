@@ -131,7 +131,7 @@ class ResultsFile:
 
 
 def read_results(path: Path) -> Results:
-    """Raises `CallerError` if the file has no results that this version can read."""
+    """Read a file of `quorate bench --output`. Raises `CallerError` if it is invalid or in another format."""
     try:
         if path.stat().st_size > FILE_BYTES_MAX:
             raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
@@ -162,8 +162,10 @@ def differences(first: Results, second: Results) -> dict[str, Any]:
 
 
 def ratios(first: Results, second: Results) -> Iterator[dict[str, Any]]:
-    """Yield a row of ratios for each phase that both runs have, and for each kind of operation if the phase has
-    several."""
+    """Yield a row that compares the two runs for each phase that both have.
+
+    A phase with several kinds of operation also gets a row for each kind.
+    """
     others = second.reports()
     for phase, ours in first.reports().items():
         if (theirs := others.get(phase)) is None:

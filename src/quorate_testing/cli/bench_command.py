@@ -37,7 +37,7 @@ TITLES = f"{'':14}{'ops/s':>10}{'p50 ms':>10}{'p99 ms':>10}{'p99.9 ms':>10}"
 
 
 class BenchGroup(click.Group):
-    """Runs the subcommand that is named first, or else `run`."""
+    """Dispatches to the subcommand in the first argument, or to `run` if that argument is not a subcommand."""
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any

@@ -97,7 +97,7 @@ def _show_difference(difference: Difference) -> None:
 
 
 def _summary_line(summary: Summary) -> dict[str, object]:
-    """The last line of `--json`: sums, and the seeds that failed."""
+    """Return the last line of the `--json` output, which has the batch's totals and the seeds that failed."""
     return {
         "first_seed": summary.first_seed,
         "runs": summary.runs,

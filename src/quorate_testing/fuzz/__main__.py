@@ -35,10 +35,11 @@ PORTS: Final[dict[str, Callable[[int, Findings], Any]]] = {
     "lua": LuaBoundary,
     "dynamodb": DynamoDbBodies,
 }
-"""`login` is the client port before a client has logged in, `resp` after it. `lua` and `dynamodb` also have caps on
-time and memory."""
+"""The fuzzers by name. `login` fuzzes the client port before authentication, and `resp` after it. `lua` and `dynamodb`
+also check limits on processor time and memory.
+"""
 COSTS: Final = {"lua": 100, "dynamodb": 100}
-"""When all fuzzers run, one message of these slow fuzzers counts as this many."""
+"""When all fuzzers run, these slow ones divide the requested number of messages by this factor."""
 MESSAGES_DEFAULT: Final = 10_000
 MESSAGES_MAX: Final = 1_000_000_000
 

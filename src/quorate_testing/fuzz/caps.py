@@ -12,7 +12,10 @@ from quorate_testing.fuzz.findings import Findings
 
 
 class Caps:
-    """Reports a finding if either cap is exceeded. It acts as a `Scheduler` to detect each iteration of the loop."""
+    """Reports a finding if an iteration of the event loop takes too long, or the process grows too much.
+
+    It wraps a `Scheduler` to detect where each iteration ends.
+    """
 
     def __init__(self, faults: Findings, scheduler: Scheduler, iteration_ms: int, growth_mib: int) -> None:
         self._faults = faults

@@ -1,6 +1,7 @@
 """DynamoDB requests with very many values, valid or not, to a node of a simulated cluster.
 
-The first requests of a run are often large. Later ones seldom are, so that a long run tries many forms.
+The first requests of a run are often large. Later ones seldom are, so that a long run has time for many different
+requests.
 """
 
 from __future__ import annotations

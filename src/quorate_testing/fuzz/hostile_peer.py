@@ -38,7 +38,9 @@ RESET_SHARE: Final = 0.02
 CONTEXT_MESSAGES: Final = 6
 
 IMPERSONATED: Final = frozenset({"a record's digest does not match its bytes"})
-"""Expected errors. They occur when the fuzzer sends a read with a node's request id, and that node gets the reply."""
+"""Errors that are not findings. They occur when a fuzzed read reuses the id of a real node's request, so that node
+receives a reply that it did not ask for.
+"""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _plain: Final = msgspec.msgpack.Decoder().decode
@@ -66,7 +68,7 @@ class HostilePeer:
         self._new_cluster()
 
     def _new_cluster(self) -> None:
-        """Create a new cluster."""
+        """Replace the fuzzed cluster with a new one, and check that it serves requests."""
         self._clusters_created += 1
         self._checks = 0
         self._seen: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)

@@ -1,1 +1,1 @@
-"""Executable models of designs. They share no code with the store, so they test rules, not an implementation."""
+"""Executable models of protocols. They share no code with the store, so they test the design, not the code."""

@@ -1,1 +1,1 @@
-"""Real faults on real processes, judged by the simulator's checkers. See `python -m quorate_testing.trials --help`."""
+"""Trials: real faults on real processes, with the simulator's checks. See `python -m quorate_testing.trials --help`."""

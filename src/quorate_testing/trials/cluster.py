@@ -33,10 +33,10 @@ from quorate.server.network.client_ports import bind
 NODES: Final = 5
 REPLICAS: Final = 3
 PARTITIONS: Final = 64
-"""A small number, because a full repair visits every partition."""
+"""The ring has few partitions, because a full repair visits every one of them."""
 NODE_COMMAND: Final = (sys.executable, "-m", "quorate_testing.trials.node")
 BASE_PORTS: Final = range(10_200, 31_000, 300)
-"""Below the ports that the kernel gives to outgoing connections."""
+"""Possible base ports. All lie below the range that the kernel uses for outgoing connections."""
 WAIT_S: Final = 60.0
 LOG_SHOWN_BYTES: Final = 1_500
 
@@ -190,7 +190,7 @@ class RealNode:
 
 
 class RealCluster:
-    """Five nodes in one directory, on loopback or wherever `addresses` says."""
+    """Five node processes that share one folder. They listen on loopback, unless `addresses` is given."""
 
     def __init__(
         self,

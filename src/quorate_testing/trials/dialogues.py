@@ -1,4 +1,4 @@
-"""Runs the dialogues of the transactions workload (`sim/transactions/`) against real nodes, over plain sockets.
+"""Runs the clients of the transactions workload (`sim/transactions/`) against real nodes, over plain sockets.
 
 It never retries, so each outcome is the reply of one node.
 """

@@ -40,12 +40,14 @@ SLOW_PERIODS: Final = 4
 REBOOT_ABSENCE_MAX_S: Final = 25.0
 JUMP_MS: Final = 30_000
 LEAP_MS: Final = 3_600_000
-"""Far beyond the documented skew of a minute."""
+"""The largest jump of a clock, far beyond the documented skew of a minute."""
 
 
 class FaultTarget:
-    """The cluster and load that faults act on. `faults` counts them by kind, and `skipped` lists those that were not
-    possible, with reasons."""
+    """The cluster and load that faults act on.
+
+    `faults` counts the injected faults by kind. `skipped` lists those that this machine cannot inject, with reasons.
+    """
 
     def __init__(
         self,
@@ -114,7 +116,7 @@ async def pause(scene: FaultTarget) -> None:
         for victim in victims:
             victim.pause()
         scene.count("pause two" if len(victims) > 1 else "pause")
-        # Both shorter and longer than the timeout of a silent connection.
+        # Pauses range from below to above the timeout of a silent connection.
         await scene.load(0.05, 3.0)
         for victim in victims:
             victim.resume()

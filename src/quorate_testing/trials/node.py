@@ -21,12 +21,14 @@ from quorate_testing.trials.clocks import OffsetClock
 from quorate_testing.trials.recording import RecordingEngine
 
 JOINING = ("join", "host", "client_listen", "peer_listen")
-"""The extra settings of a node that is not in the cluster file."""
+"""The additional settings that a node needs if it is not in the cluster file."""
 
 
 def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine) -> int:
-    """Run the node named on the command line. Tests use `beneath` to wrap the engine below the recorder, and so plant
-    damage that the side files do not show."""
+    """Run the node named on the command line.
+
+    Tests use `beneath` to wrap the engine below `RecordingEngine`, and so plant damage that is not recorded.
+    """
     parser = argparse.ArgumentParser(description="One node of a trial; trials start it.")
     for option in ("name", "data", "cluster", "record", "clock"):
         parser.add_argument(f"--{option}", required=True)

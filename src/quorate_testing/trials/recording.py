@@ -1,4 +1,4 @@
-"""Records a real node's disk writes in side files, so that the simulator's checks can inspect them.
+"""Records a real node's disk writes in *side files* outside its store, so that the simulator's checks can inspect them.
 
 The checks need the dots of every write, which the simulator reads from its disks (`sim/observers/observer.py`). Here a
 wrapper around the production engine appends each batch to a side file before storing it, and a mark afterwards. Each
@@ -71,8 +71,7 @@ class Incarnation(msgspec.Struct):
 
 
 class RecordingEngine:
-    """An `Engine` that records each batch in a side file. `name` is the node's, and `folder` must be on another
-    disk."""
+    """An `Engine` that also appends each batch to a file in `folder`, which must not be on the node's own disk."""
 
     def __init__(self, engine: Engine, folder: Path, name: str) -> None:
         self._engine = engine

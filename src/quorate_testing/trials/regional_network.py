@@ -1,4 +1,4 @@
-"""Several regions with latency between them, on one machine: network namespaces on one bridge for each region.
+"""Emulates several regions with latency between them on one machine. Each region is a bridge of network namespaces.
 
     eu:  n1 n2 n3 clients ── bridge ── wire ┐
     us:  n4 n5 n6 clients ── bridge ── wire ┼ switch in a process of its own, which delays frames by (source, target)
@@ -8,8 +8,9 @@ The kernel carries the traffic within a region. Only frames between regions pass
 little time from the nodes: 12% of a core for 2,000 frames per second. It needs no `netem`. The root namespace is in the
 first region.
 
-The kernel also counts the bytes of each wire, and a wire that is down cuts its region off. Neighbours are permanent
-entries: packets to a region that is cut off vanish, as on the internet, instead of failing with an error.
+A *wire* is the TAP device between a region's bridge and the switch. The kernel counts its bytes, and taking it down
+cuts the region off. ARP entries are permanent, so packets to a region that is cut off vanish, as on the internet,
+instead of failing with an error.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ DELAY_MS_MAX: Final = 10_000
 _DELAY: Final = re.compile(r"(\w+)-(\w+)=(\d+(?:\.\d+)?)")
 _CLONE_NEWNET: Final = 0x40000000
 Delays = dict[tuple[str, str], float]
-"""One-way latency in milliseconds, by (region, region). Each pair is there once, in the order of the regions."""
+"""One-way latency in milliseconds, by (region, region). Each pair appears once, in the order of the regions."""
 
 
 def parse_delays(text: str) -> Delays:
@@ -83,7 +84,7 @@ class RegionalNetwork(Namespaces):
         self._line: multiprocessing.process.BaseProcess | None = None
 
     def hosts(self, region: str) -> range:
-        """The numbers of a region's hosts, without that of its clients."""
+        """Return the numbers of a region's hosts, except for the host of its clients."""
         first = self.regions.index(region) * self._size + 1
         return range(first, first + self._size - 1)
 

@@ -30,7 +30,7 @@ from quorate_testing.trials.cluster import RealCluster, TrialError
 from quorate_testing.trials.workload import now_us
 
 CLIENTS: Final = 4
-"""A small number, because more overlapping operations make the search slower."""
+"""There are few clients, because overlapping operations slow down the search for a linearization."""
 FINAL_TIMEOUT_MS: Final = 5_000.0
 
 

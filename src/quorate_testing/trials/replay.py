@@ -1,4 +1,4 @@
-"""Replays the side files of all nodes in time order, to reconstruct every disk at every moment.
+"""Replays the nodes' recorded writes (`recording.py`) in time order, to reconstruct every disk at every moment.
 
 The simulator's `Observer` sees each change, learns the dots of all writes, and checks records and dots. Three more
 checks run here:
@@ -60,7 +60,7 @@ class Replay:
         self.observer.other_hints = self._other_hints
         self.observer.on_hint_removed = self._hint_removed
         self.contents: dict[int, Contents] = {number: {space: {} for space in RECORDED} for number in names}
-        """What each disk holds according to its side files."""
+        """Each disk's contents, reconstructed from its recorded writes."""
         self.violations: list[Violation] = []
         self.changes = 0
         self.unfinished = 0
@@ -134,8 +134,10 @@ class Replay:
                 held[key] = value
 
     def _infer_second_rounds(self, key: bytes, old: Record | None, new: Record | None) -> None:
-        """Infer the second rounds of puts, which side files do not show. If a sibling disappears from a record while
-        `dot` stays, the second round of the put `dot` may have replaced it."""
+        """Infer what puts replaced in their second round of writes, which is not recorded.
+
+        If a sibling disappears from a record while the put `dot` stays, that put's second round may have replaced it.
+        """
         if old is None or new is None:
             return
         for dot in {sibling.dot for sibling in new.siblings} & {sibling.dot for sibling in old.siblings}:

@@ -1,7 +1,8 @@
 """Runs one trial, from setup to verdict.
 
 The steps are: set up the environment, start the cluster and the clients, inject faults, stop the clients, heal, read
-every key from all replicas, stop cleanly, and check the history, the side files and the stores.
+every key from all replicas, stop cleanly, and check the history, the recorded disk writes (*side files*) and the
+stores.
 
 Processes and the environment are always cleaned up, even after Ctrl-C. A trial with violations keeps its folder, with
 the stores, side files and logs.
@@ -120,7 +121,7 @@ async def run_trial(options: Options, say: OnProgress = lambda what, cycles: Non
     except Skipped as reason:
         report.skipped.append(f"{options.trial}: {reason}")
     except QuorateError as error:
-        # A cluster that did not settle has failed to converge. Its folder shows why.
+        # Report a cluster that did not recover as a violation, so that its folder is kept for inspection.
         report.violations.append(Violation("heal", str(error)))
     finally:
         report.seconds = round(time.monotonic() - began, 1)

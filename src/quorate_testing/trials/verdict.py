@@ -1,4 +1,4 @@
-"""Checks a finished trial: the clients' history, the side files and the final stores.
+"""Checks a finished trial: the clients' history, the recorded disk writes (*side files*) and the final stores.
 
 The checks are those of `sim/checks/checkers.py`, the simulator's observer and `replay.py`. A trial needs two extra
 steps:
@@ -78,7 +78,7 @@ def stored_in(engine: Engine, space: Space) -> dict[bytes, bytes]:
 
 
 def check_store(number: int, recorded: Mapping[bytes, bytes], stored: Mapping[bytes, bytes]) -> list[Violation]:
-    """Check that a store holds exactly what its side file recorded."""
+    """Check that a node's final store holds exactly what its recorded writes add up to."""
     wrong = [key for key in sorted({*recorded, *stored}) if recorded.get(key) != stored.get(key)]
     return [
         Violation(

@@ -8,7 +8,7 @@ write.
 Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which mostly background repair
 synchronizes. All keys are replaced after `GENERATION_REQUESTS` requests, because checking one key takes quadratic time.
 
-Replies are stored as received, because their dots are known only from the side files (`verdict.py`).
+Replies are stored as received, because their dots are known only from the nodes' recorded disk writes (`verdict.py`).
 """
 
 from __future__ import annotations
@@ -199,7 +199,7 @@ class Client:
         self._generation = 0
         self._written = 0
         self._operation = commands.OPERATION_ID_MIN + number * 10**12
-        """The client's operation ids count up from here. They are not random, so no two in a trial are equal."""
+        """The client's last operation id. Ids count up instead of being random, so no two in a trial are equal."""
 
     async def connect(self) -> None:
         cluster = self._workload.cluster

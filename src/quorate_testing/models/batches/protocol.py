@@ -1,8 +1,9 @@
 """The rules of batches and waiting pops. Each step of `Protocol` yields the states that may follow a state.
 
-1. The *sender*, the clients' node, has one batch under way for a connection. A declined program runs on the sender
-   before the connection's next one is sent.
-2. The leader runs a prefix of each connection's programs, and only on keys of the batch key's group.
+1. The *sender*, the clients' node, has at most one batch in flight per connection. A *program* is one command. If the
+   leader declines a program, the sender runs it before it sends the connection's next one.
+2. The leader runs a prefix of each connection's programs, and only on keys in the group of the *batch key*, which
+   stores the batch's completion record.
 3. The writes and their completion record form one entry. Every reply waits until the entries before it are decided.
 4. A retry, or an inquiry about the outcome, leaves a completion record even if it writes nothing. That fences off
    earlier attempts.
@@ -46,7 +47,7 @@ Stop = tuple[Program, str] | None
 
 
 class Request(NamedTuple):
-    """One attempt to run a batch, or to find out whether it has run."""
+    """One attempt to run a batch, or to find out whether the batch has run."""
 
     batch_key: str
     """The key of the batch's completion record: the name of a list in the same group, plus the sender's slot."""
@@ -73,7 +74,7 @@ class Entry(NamedTuple):
 class State(NamedTuple):
     faults_left: int
     is_split: bool
-    """False while all keys are in one group. True once a plan has given each list its own group."""
+    """False while all keys are in one replica group. True once a ring change has given each list its own group."""
     # The sender
     unsent: frozenset[Program]
     last_number: int = 0
@@ -156,7 +157,7 @@ class Protocol:
         return {program.connection for program in (*sent, *state.declined)}
 
     def prefixes(self, state: State, connection: int) -> list[Programs]:
-        """The sequences that a connection may send next. A blocking pop shares its sequence with no other program."""
+        """Return the sequences that a connection may send next. A blocking pop needs a sequence of its own."""
         first, *others = sorted(one for one in state.unsent if one.connection == connection)
         if first.action == WATCHING_POP and not dict(state.decided).get(first.key):
             return []
@@ -164,7 +165,7 @@ class Protocol:
         return [(first, *others[:length]) for length in range(len(others) + 1)]
 
     def time_out(self, state: State) -> Iterator[State]:
-        """On a timeout, retry a batch or ask for its outcome. This uses up a fault only if a reply could still come."""
+        """On a timeout, retry a batch or ask for its outcome. If a reply could still come, this counts as a fault."""
         answers = {entry.answer[0] for entry in state.undecided if entry.answer}
         for request in sorted(state.unanswered):
             after = state.after_fault() if request in state.in_flight | state.held | answers else state

@@ -14,7 +14,7 @@ class Scenario(NamedTuple):
     pipelines: tuple[str, ...]
     """The commands of each connection, such as "push a, blocking pop b". A list's name is one letter."""
     faults: int
-    """How many timeouts, takeovers, plans, refusals and disconnections a run may have in all."""
+    """The most faults that a run may have: timeouts, takeovers, plans, refusals and disconnections together."""
     is_split: bool = False
 
     def programs(self) -> frozenset[Program]:
@@ -26,7 +26,10 @@ class Scenario(NamedTuple):
 
 
 def search(scenario: Scenario, protocol: Protocol) -> Counter[str]:
-    """Check all reachable states, and count how many each step found. Raises `Violation` with a shortest bad run."""
+    """Check all reachable states, and return how many new states each kind of step led to.
+
+    Raises `Violation` with a shortest sequence of steps that violates a guarantee.
+    """
     first = State(scenario.faults, scenario.is_split, scenario.programs())
     pushes = {program for program in first.unsent if program.action == PUSH}
     runs: dict[State, tuple[str, ...]] = {first: ("start",)}

@@ -1,4 +1,6 @@
-"""Planted bugs: each class is a node that breaks an invariant of `protocol`, whose number begins its docstring."""
+"""Planted bugs: each class is a node that breaks an invariant of `protocol`. Its docstring begins with that invariant's
+number.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,7 @@ class AdoptsLongestTail(Node):
 
 
 class ReadsWithoutRound(Node):
-    """2. Answers a read without asking whether it still leads."""
+    """2. Answers a read without confirming with a majority that it is still the leader."""
 
     def hold(self, lead: Leadership, reply: Reply, tail: Tail) -> None:
         if reply.request.writes:

@@ -34,7 +34,7 @@ class Violation(Exception):
 class _AnsweredRequest(NamedTuple):
     reply: Reply
     newest_request: int
-    """Requests with higher numbers began after this reply."""
+    """The highest request number at the time of the reply. Requests with higher numbers began after it."""
 
 
 class ReplyChecker:
@@ -102,7 +102,7 @@ class Invariants:
     def __init__(self) -> None:
         self._durable: defaultdict[Group, list[Records]] = defaultdict(list)
         self._latest: dict[Group, Tail] = {}
-        """For each group, the longest tail that the leader with the highest term has sent."""
+        """For each group, the longest tail that was sent in the highest term."""
         self._closed: set[Group] = set()
 
     def on_message(self, message: Message) -> None:
@@ -122,8 +122,9 @@ class Invariants:
                 self._latest[group] = tail
 
     def on_durable(self, group: Group, tail: Tail, last: int) -> None:
-        """Copy the entries up to `last`, which a leader considers durable. The leader may drop them before any message
-        shows that."""
+        """Record the entries up to `last`, which a leader considers durable. This cannot wait for a message, because
+        the leader may drop the entries before it sends one.
+        """
         durable = self._durable[group]
         if tail.floor <= len(durable) < last:
             durable += tail.entries[len(durable) - tail.floor : last - tail.floor]

@@ -2,7 +2,7 @@
 
 A *group* is the keys that have the same replicas. It has one CASPaxos register, whose value is the *tail*: the numbered
 *entries* above a *floor*. The group's leader runs whole requests, and appends the records that they write as an entry.
-Replicas later *apply* entries to ordinary storage, and the floor then passes them.
+Replicas later *apply* entries to ordinary storage, and the floor then rises above them, which drops them from the tail.
 
 Invariants:
 
@@ -43,7 +43,7 @@ class Term(NamedTuple):
 
 class Group(NamedTuple):
     since: int
-    """The ring version that gave the keys to these replicas."""
+    """The ring version that assigned this group's keys to its replicas."""
     replicas: tuple[int, ...]
     keys: tuple[int, ...]
 
@@ -61,7 +61,7 @@ class Ring(NamedTuple):
     version: int
     groups: tuple[Group, ...]
     former: tuple[Group, ...] = ()
-    """The groups that `groups` replace, until the plan ends."""
+    """The old groups that `groups` replace. Empty unless a plan is in progress."""
     upgraded: int = 0
     """The first ring version with groups; 0 while each key still has its own register."""
 
@@ -75,7 +75,7 @@ class Request(NamedTuple):
     keys: tuple[int, ...]
     writes: bool
     synced: bool
-    """The reply must survive a power failure of all nodes."""
+    """True if the request's writes must survive a power failure of all nodes."""
 
 
 Value = tuple[Request, ...]
@@ -161,7 +161,7 @@ class Accepted(NamedTuple):
     term: Term
     serial: int
     synced: int
-    """The end of the tail on the synced disk; -1 until the replica has synced a tail of this term."""
+    """The end of the tail that the replica has synced to disk; -1 until it has synced a tail of this term."""
     applied: int
     """`Replica.applied` as stored on the synced disk; -1 until the replica has synced a tail of this term."""
     write: int
@@ -182,12 +182,12 @@ class Network(Protocol):
     def reply(self, reply: Reply) -> None: ...
 
     def reachable(self, node: Node) -> list[Node]:
-        """The nodes that answer a read of their storage now."""
+        """Return the nodes whose storage `node` can read at this moment."""
 
 
 class Waiting(NamedTuple):
-    """A reply that waits until a majority has acknowledged the accept `serial`, and has synced the entries up to
-    `synced`.
+    """A reply that the leader holds back until a majority has acknowledged the `Accept` with this `serial`, and has
+    synced the entries up to `synced`.
     """
 
     reply: Reply
@@ -221,12 +221,12 @@ class Node:
         self.forgot = 0
         """The node may have lost unsynced writes that it made under ring versions up to this one."""
         self.lost = 0
-        """Like `forgot`, for synced writes: the disk was wiped or restored."""
+        """The node may have lost even synced writes under ring versions up to this one, by a wipe or restore."""
         self.waits_for_all = True
         """False once the node has stopped waiting for all replicas after a restart."""
         self.leading: dict[Group, Leadership] = {}
         self.durable: dict[Group, int] = {}
-        """The last entry that a majority is known to have synced in one term. Every later term has it."""
+        """For each group, the last entry that a majority has synced within one term. No later term lacks it."""
         self.closed: set[Group] = set()
         self.comparing: dict[Group, dict[int, set[Group]]] = {}
         """For each comparison in progress, the peers that were compared so far, each with its `intact_groups`."""
@@ -256,8 +256,10 @@ class Node:
         del self.disks[:-1]
 
     def adopt(self, ring: Ring) -> None:
-        """Adopt a newer ring durably. End all leaderships, and restart all comparisons: under the new ring, a half-done
-        one could finish with too few peers."""
+        """Adopt a newer ring durably, stop leading, and restart all comparisons with peers.
+
+        Under the new ring, a half-done comparison could finish with too few peers.
+        """
         self.ring = ring
         self.leading.clear()
         self.comparing.clear()
@@ -320,7 +322,10 @@ class Node:
         return max(group.since, self.replica(group).tail.term.ring) > self.last_distrusted_version()
 
     def suffice(self, group: Group, answers: Mapping[int, bool]) -> bool:
-        """True if every replica has answered, or a majority whose disks have lost no writes (true in `answers`)."""
+        """True if all replicas have answered, or if those that answered with an intact disk are a majority.
+
+        `answers` has an entry for each replica that has answered: True if its disk has lost no writes.
+        """
         found = [answers[replica] for replica in group.replicas if replica in answers]
         return sum(found) >= group.majority or len(found) == len(group.replicas)
 
@@ -338,7 +343,7 @@ class Node:
         return max(tails, key=lambda tail: (tail.term, tail.end, tail.floor))
 
     def leadership(self, group: Group) -> Leadership | None:
-        """The term that this node leads, if it has finished the takeover and knows of no higher term."""
+        """Return this node's state as the group's leader. None during a takeover, or if it has seen a higher term."""
         lead, replica = self.leading.get(group), self.replica(group)
         return lead if lead is not None and lead.term == replica.promised == replica.tail.term else None
 

@@ -43,7 +43,9 @@ class World:
         """The probability that the next step runs before a pending message is delivered."""
         self.planned = False
         self.filled: set[tuple[Group, int]] = set()
-        """Replicas that have reported the records of their predecessors. They may have lost them since."""
+        """The (group, replica) pairs that have reported copying the former groups' records. They may have lost those
+        records since.
+        """
         self.nodes = [node_type(number, self.ring, self) for number in range(self.size)]
         self.wiped: Node | None = None
         self.in_flight: list[Delivery] = []
@@ -55,7 +57,7 @@ class World:
         self.seen: Counter[str] = Counter()
 
     def run(self) -> None:
-        """Take random steps. Each run has its own mix, because a rare fault needs some steps to be rare too."""
+        """Take random steps. Each run draws its own weights, because some bugs show only if certain steps are rare."""
         choice = self.rng.choice
         weights: dict[Callable[[Node], None], float] = {
             self.forward: 30,
@@ -160,7 +162,7 @@ class World:
     # --- clients ---
 
     def forward(self, origin: Node) -> None:
-        """Send the node's open request, or a new one, to a node that considers itself the leader."""
+        """Send the node's unanswered request, or a new one, to a node that considers itself the leader."""
         rng, request = self.rng, self.open.get(origin.number)
         if request is None or rng.random() < 0.3:
             writes = rng.random() < 0.5
@@ -223,7 +225,7 @@ class World:
                     self.deliver()
 
     def catch_up(self, node: Node) -> None:
-        """Run the timers in the order that raises a floor, which random steps rarely do, and stop at any point."""
+        """Run the timers in the order that raises a log's floor, which rarely happens by chance. May stop early."""
         for step in [self.lead, self.sync, self.lead, self.lead, self.checkpoint, self.sync, self.lead, self.compare]:
             step(node)
             self.deliver()

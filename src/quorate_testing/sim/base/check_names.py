@@ -10,7 +10,7 @@ from typing import Final
 
 
 class Check:
-    """The code of each check whose code is not its name."""
+    """The short code that reports use for each check. A check that is not listed here uses its name as its code."""
 
     LOST_WRITE: Final = "D"
     RESURRECTION: Final = "Z"

@@ -75,9 +75,9 @@ SETS: Final = {"none": (), "default": KINDS, "hosts": HOST_KINDS}
 
 
 def enabled(kinds: Sequence[str], streams: Streams) -> list[str]:
-    """Return the kinds that this seed enables: about half of `kinds`, or the only one given.
+    """Return the fault kinds that this seed enables: a random half of `kinds`, or the only one given.
 
-    Failovers are added after that choice.
+    `FAILOVER` is always enabled if it is among `kinds`.
     """
     is_single = len([kind for kind in kinds if kind != FAILOVER]) == 1
     return [

@@ -28,7 +28,7 @@ MAJORITY: Final = 2
 
 
 class Ack(msgspec.Struct):
-    """One acknowledged attempt: its start and end in true time, and the clock of the returned context."""
+    """One acknowledged attempt at a write: its start and end in simulated time, and the returned context's clock."""
 
     invoked_us: int
     completed_us: int
@@ -48,9 +48,9 @@ class WriteEntry(msgspec.Struct):
     context: VersionVector | None = None
     """The clock of the client's context. None if the write has no context, and so replaces all existing values."""
     w: int = 2
-    """0 if the write uses the w of a bucket whose settings change."""
+    """The write quorum. 0 if the write uses its bucket's w, and that setting changes during the run."""
     strict: bool = True
-    """Only replicas of the key count towards `w`."""
+    """True if only replicas of the key count towards `w`, and fallbacks do not."""
     invoked_us: int = 0
     attempts_open: int = 0
     attempts_unknown: int = 0
@@ -79,13 +79,13 @@ class ReadEntry(msgspec.Struct):
 
     storage_key: bytes
     r: int
-    """0 if the read uses the r of a bucket whose settings change."""
+    """The read quorum. 0 if the read uses its bucket's r, and that setting changes during the run."""
     invoked_us: int
     completed_us: int
     clock: VersionVector
     siblings: list[Sibling]
     strict: bool = True
-    """Only replicas of the key counted towards `r`."""
+    """True if only replicas of the key counted towards `r`, and fallbacks did not."""
     wall_ms: int = 0
     """The time on the slowest wall clock when the read began. 0 if that is unknown because a clock jumped."""
     session: int = 0

@@ -1,8 +1,7 @@
 """Virtual time: one heap of callbacks for the whole cluster, and a `Scheduler` for each node's process.
 
 Invariants:
-- Time is an integer number of microseconds and moves only to the time of the next callback, so a simulated minute
-  costs what its events cost.
+- Time is an integer number of microseconds, and jumps to the time of the next callback, so idle time costs nothing.
 - Callbacks of equal time run in the order in which they were made, across all nodes.
 - A callback belongs to one incarnation of one process. When that process dies, everything that it had scheduled
   vanishes with it; when it is paused, its callbacks wait and then run in their order.
@@ -33,7 +32,7 @@ class Timer:
 
 
 class VirtualLoop:
-    """The queue of all callbacks, and the simulation's true time."""
+    """The queue of all callbacks, and the simulation's *true time*, from which the machines' clocks deviate."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -42,8 +41,7 @@ class VirtualLoop:
         self.callbacks_run = 0
 
     def at(self, time_us: int, callback: Callback, process: Process | None = None) -> Timer:
-        """Run `callback` at `time_us`, which must not be in the past. Without a `process`, it belongs to the
-        simulator."""
+        """Run `callback` at `time_us`, which must not be in the past. It never runs if `process` dies first."""
         assert time_us >= self.now_us, "the past is over"
         timer = Timer(process, callback)
         self._sequence += 1  # Inlines `_push`, because every event passes through here.

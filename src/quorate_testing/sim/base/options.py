@@ -15,7 +15,7 @@ from quorate_testing.sim.base.fault_kinds import KINDS
 from quorate_testing.sim.base.history import Violation
 
 ELEMENT_CLIENTS_MAX = 6
-"""Each client of counters increments by its own power of 1,000, and the sum must fit into 63 bits."""
+"""Maximum number of counter clients. Each increments by its own power of 1,000, and the sum must fit into 63 bits."""
 
 
 class SimOptions(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class SimOptions(msgspec.Struct, frozen=True):
     nodes: int = 0
     """Number of founding members. 0: the seed chooses."""
     seconds: float = 60.0
-    """Virtual seconds of load. In half of the seeds, the last three have no faults."""
+    """Duration of the load in virtual seconds. In half of the seeds, the last three seconds have no faults."""
     clients: int = 0
     """Number of clients. 0: the seed chooses."""
     keys: int = 5
@@ -73,7 +73,7 @@ class Outcome(msgspec.Struct, frozen=True):
     faults: dict[str, int]
     violations: list[Violation]
     reached: dict[str, int] = {}
-    """How often the nodes or the simulator counted each event."""
+    """The event counters of all nodes and of the simulator, by name. They show which situations the run reached."""
     nodes: int = 0
     """How many members founded the cluster."""
     occurred: list[str] = []

@@ -2,8 +2,8 @@
 `quorate`.
 
 A bucket is a series of *periods*, each with one set of keys, its *edition*. A delete or a load begins a new edition,
-and a rollback returns to an earlier one. Periods overlap: the next begins when the operator sends the order, and the
-present one ends when the order is reported as done, or else when no quorum can use it any more.
+and a rollback returns to an earlier one. Periods overlap: the next begins when the operator requests the change, and
+the current one ends when that request succeeds, or else when no quorum can use it any more.
 
 A read is correct if it matches an edition that was live during the read: all its values were written to that edition,
 and it is not empty if the key had certainly been written there. Clients never delete single keys.
@@ -29,7 +29,7 @@ class Write:
     began_us: float
     acknowledged_us: float = math.inf
     edition: int | None = None
-    """The edition that a load writes."""
+    """For a write of a bulk load, the edition that it belongs to. None for a client's write."""
 
 
 @dataclass

@@ -1,8 +1,8 @@
 """One run of the buckets workload: clients read and write, faults come and go, and an operator replaces the bucket.
 
 The operator makes one change per round. In some rounds a minority is cut off and accepts writes with w=1, sometimes
-with a wrong clock or just before a kill. Other buckets are deleted, and written again while their entries are being
-removed from the ring. At the end the model judges every read, and no disk may hold a dropped record.
+with a wrong clock or just before a kill. Additional buckets are deleted, and written again while the ring's metadata is
+dropping their entries. At the end the model judges every read, and no disk may hold a dropped record.
 """
 
 from __future__ import annotations
@@ -204,7 +204,7 @@ class BucketSimulation:
         return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
 
     def _load(self, edition: int) -> int:
-        """Stage a bucket epoch, and write some of the keys to it."""
+        """Stage a new epoch of the bucket, load half of the keys into it, and return its number."""
         self._request_change("stage", 0)
         self._heal()
         staged = self._entry().staged or 0
@@ -261,7 +261,7 @@ class BucketSimulation:
         return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
 
     def _partition(self, side: list[int], round_: int, behind_ms: int) -> None:
-        """Cut off these members and set back their clocks, for long enough that a change can complete without them."""
+        """Cut off the members in `side` for long enough to change the bucket without them. Set back their clocks."""
         if not side:
             return
         numbers = sorted(self.cluster.machines)

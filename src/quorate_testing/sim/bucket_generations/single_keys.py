@@ -19,9 +19,11 @@ from quorate_testing.sim.mixed.operator import Operator, Reply
 OTHER_BUCKETS: Final = 8
 """Extra buckets that are deleted in each round."""
 ANSWERED_WITHIN_MS: Final = 250
-"""A write that takes longer than this may overlap the change that should remove it, so its key is not checked."""
+"""A write that takes longer may overlap the bucket change that should remove it, so its key is not checked."""
 FREEING_MS: Final = (5.0, 20.0, 80.0)
-"""Possible upper bounds for the delay before a write to a closed bucket. How long it stays closed varies by seed."""
+"""Possible upper bounds for the delay before a write to a *closed* bucket: a deleted one whose entry is being removed
+from the ring. How long a bucket stays closed varies by seed.
+"""
 
 WaitFor = Callable[[Callable[[], bool], str], None]
 """Called as wait(condition, message). The message is reported if the condition never holds."""
@@ -57,7 +59,10 @@ class SingleKeys:
                 self._write(number, request, [b"1"])
 
     def delete_other_buckets(self, round_: int, wait: WaitFor) -> None:
-        """Delete other buckets. Each has a key that must not reappear when the bucket's entry is freed."""
+        """Write one key to each of several extra buckets, and delete the buckets.
+
+        The keys must not reappear when the buckets' entries are removed from the ring.
+        """
         names = [b"other %d.%d" % (round_, index) for index in range(OTHER_BUCKETS)]
         for name in names:
             self._operator.order(partial(put, PutRequest(name, b"old", b"v")))

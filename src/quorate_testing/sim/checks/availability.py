@@ -19,7 +19,7 @@ class Availability:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.victim = 0
-        """The latest victim. The next fault waits until the cluster is healthy again."""
+        """The node that the latest fault hit. The next fault waits until the cluster is healthy again."""
 
     def is_healthy(self, node: int) -> bool:
         """True if `node` has no fault, and has fully recovered from the last one."""

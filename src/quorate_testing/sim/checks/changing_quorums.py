@@ -1,8 +1,8 @@
 """The stale-read check for buckets whose n, r and w change: a read must see every earlier acknowledged write.
 
 Every request uses the bucket's current r or w, and R+W>N holds at all times. So a strict read overlaps every strict
-write, whatever changed in between. Writes that were collected, or lost to a permitted fault, are exempt. A wiped disk
-is no exemption, because it must be refilled before it counts.
+write, whatever changed in between. Writes are exempt if they were garbage-collected, or if a fault was allowed to
+destroy them. A wiped disk excuses nothing, because it must be refilled before it counts towards a quorum.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The core checks. Each takes a history, the dots of its writes and the final records, and returns violations.
 
-- lost-write: No acknowledged write is lost. Either one of its acknowledged dots survives, or the context of an ok or
-  unknown write covers it, or, with last-write-wins, a later event beat it. The final clock always covers it.
+- lost-write: No acknowledged write is lost. Either one of its acknowledged dots survives, or the context of a write
+  that may have succeeded covers it, or, with last-write-wins, a later event beat it. The final clock always covers it.
 - resurrection: Nothing that an acknowledged write replaced reappears. No read returns a value together with knowledge
   of the write that replaced it, or a value that had expired on every clock. (`observers/tombstones.py` checks the same
   after collection.)
@@ -57,7 +57,7 @@ def by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
 
 
 def contexts_of(write: WriteEntry, observer: Observer) -> list[VersionVector]:
-    """Return the clocks that `write` was meant to replace: its client's context, or else its coordinators' state.
+    """Return clocks that cover what `write` should replace: its context, or else what its coordinators had seen.
 
     A client that continues from its own put has seen that put and what it replaced. The returned context must not cover
     more than that.
@@ -178,7 +178,7 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
 
     An extra version comes from a node that read the value and wrote it again, which can undo its replacement. With an
     operation id, a node may also have sent the put twice, and a put may get a second version in its second round.
-    Events that were numbered by one put count as one version.
+    Dots from one put's block of counters count as one version.
     """
     return [
         Violation(
@@ -242,8 +242,11 @@ def check_replies(
 
 
 def _replacing_contexts(writes: Sequence[WriteEntry], observer: Observer) -> list[tuple[VersionVector, list[Dot]]]:
-    """Return (context, own dots) for each write with an explicit context. Writes without one are omitted, because the
-    disks show only roughly what a coordinator saw: several puts of one turn reach them as one record."""
+    """Return (context, own dots) for each write with an explicit context.
+
+    Other writes are omitted, because disks show only roughly what a coordinator saw: several puts in one iteration of
+    the event loop are stored as one record.
+    """
     return [(write.context, observer.dots_of(write)) for write in writes if write.context is not None]
 
 
@@ -256,9 +259,10 @@ def _replacing_dots(replacing: Sequence[tuple[VersionVector, list[Dot]]], dot: D
 
 
 def check_no_retry_in_replies(history: History) -> list[Violation]:
-    """Check that no reply shows a put beside a retry of a write that this put had replaced.
+    """Check that a replaced write never reappears, through a retry, beside the put that replaced it.
 
-    Later writes inherit a limited number of operation ids, so `check_no_retry_in_final_record` checks those.
+    This checks only direct replacements in replies, because later writes inherit a limited number of operation ids.
+    `check_no_retry_in_final_record` checks the indirect ones.
     """
     read_before = {(write.storage_key, write.value): write.shown for write in history.writes if not write.delete}
     return [
@@ -307,8 +311,8 @@ def check_quorum_reads(
 ) -> list[Violation]:
     """Check the whole history for stale reads, in one pass by time. Ignores an r or w below `quorum_min`.
 
-    After a permitted loss, only later writes count, and a read that overlaps a loss is ignored. A wipe does not exempt
-    writes that a majority acknowledged, because the new disk is refilled before it counts.
+    After a fault that may destroy data, only later writes count, and a read that overlaps the fault is ignored. A wipe
+    does not exempt writes that a majority acknowledged, because the new disk is refilled before it serves reads.
     """
     wipes = dict.fromkeys(history.wipes_us, True)
     damages = [(time_us, key) for key, times in history.key_losses_us.items() for time_us in times]

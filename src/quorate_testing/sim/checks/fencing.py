@@ -1,8 +1,9 @@
 """The fence check: a node whose disk fails reports it promptly, and acknowledges nothing more.
 
-After a failed write or sync, or when its disk is nearly full, a node has `FENCED_WITHIN_MS` to fence itself with a
-reason that names the disk. A paused process gets the same time again when it resumes. After a failed write or sync, the
-node must not acknowledge anything to its peers. (The write-quorum check covers replies to clients.)
+After a failed write or sync, or when its disk is nearly full, a node has `FENCED_WITHIN_MS` to *fence* itself: to
+refuse writes, with a reason that names the disk. A paused process gets the same time again when it resumes. After a
+failed write or sync, the node must not acknowledge anything to its peers. (The write-quorum check covers replies to
+clients.)
 """
 
 from __future__ import annotations

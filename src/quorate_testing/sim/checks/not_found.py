@@ -4,8 +4,8 @@ A read that finds no value has asked R replicas. If H replicas held a write when
 of the R has it, so the reply's clock must cover it. This holds in every bucket, even where fallbacks help to find
 values.
 
-A wiped disk is no exemption if H is at least the bucket's w, because the new disk is refilled before it counts. Other
-losses are exempt: a machine that lost power may lack its last writes without knowing it.
+A wiped disk excuses nothing if H is at least the bucket's w, because the new disk is refilled before it counts towards
+a quorum. Other losses are exempt: a machine that lost power may lack its last writes without knowing it.
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ class _LossTimes:
 
 
 def _last_us(losses_us: list[int], until_us: int) -> int:
-    """The last loss at `until_us` or before; -1 if there was none."""
+    """Return the latest of the sorted `losses_us` that is not after `until_us`, or -1 if there is none."""
     index = bisect_right(losses_us, until_us) if losses_us else 0
     return losses_us[index - 1] if index else -1
 
@@ -190,8 +190,11 @@ class _QuorumGuarantees:
                 self._check_session(key, course)
 
     def _check_session(self, key: bytes, course: list[tuple[int, int, int]]) -> None:
-        """Check one session's operations on one key. `own` has its writes since the last loss, by w. `seen` has all
-        that it read, and `sure` what it read since unacknowledged data may last have been lost."""
+        """Check one session's operations on one key.
+
+        `own` covers the session's writes since the last data loss, by w. `seen` covers all that it has read, and `sure`
+        what it has read since the last loss of any data, even unsynced.
+        """
         own: dict[int, VersionVector] = {}
         own_loss_us = sure_loss_us = -1
         seen: VersionVector = {}
@@ -385,8 +388,8 @@ class _CausalityGuarantees:
     def _missed_dots(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
         """Return the dots of `past` that `clock` should cover and does not.
 
-        A put can have several events. If the writer has not seen the latest, the acknowledgement's clock omits all of
-        them (`context_after`), so those dots are exempt.
+        A put can have several dots. If a writer has not seen the latest of them, the clock of its acknowledgement omits
+        them all (`context_after`), so those dots are exempt.
         """
         missed = [dot for dot in past.items() if not covers(clock, dot)]
         if where != ACKNOWLEDGEMENT:

@@ -26,7 +26,7 @@ from quorate_testing.sim.base.history import History, Violation, WriteEntry
 from quorate_testing.sim.observers.observer import Observer
 
 ATTEMPT_MAX_US: Final = 1_000_000
-"""A request can take effect up to this long after it was sent: the clients' longest timeout."""
+"""A request can take effect up to this long after it was sent, because that is the clients' longest timeout."""
 REPEATED_AFTER_US: Final = 100_000
 """The minimum time before a forwarded put is retried at another node: a third of the shortest timeout."""
 AT_THE_END_US: Final = 1 << 62
@@ -39,8 +39,9 @@ class ReplacingWrites:
         self.found = 0
         """Number of such writes."""
         self._lists: list[tuple[list[int], list[int]]] = []
-        """For each W, two parallel lists for the writes with at least that W: their sorted start times, and the
-        earliest acknowledgement among each write and those that began later."""
+        """Entry W - 1 has two parallel lists for the writes with at least that W: their sorted start times, and for
+        each start time, the earliest acknowledgement of a write that began then or later.
+        """
         for w in range(1, replicas + 1):
             chosen = sorted((one.invoked_us, one.acks[0].completed_us) for one in writes if one.w >= w)
             self.found = max(self.found, len(chosen))

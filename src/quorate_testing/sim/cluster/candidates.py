@@ -42,8 +42,11 @@ class Candidates:
 def region_plan(
     rng: SeededRng, cluster: Cluster, candidates: Candidates, promised: Callable[[], Mapping[bytes, VersionVector]]
 ) -> tuple[MembershipChange, list[int], list[str]] | None:
-    """Return (the change, leaving members, joining nodes) for a whole region. Returns None if the leaving region has
-    data that no other region has yet. `promised` has the acknowledged clock of each key."""
+    """Plan for a whole region to join or leave, and return (the change, leaving members, joining nodes).
+
+    Returns None if too few members would remain, or if they lack acknowledged writes of the leaving region. `promised`
+    returns the acknowledged clock of each key.
+    """
     regions = members_by_region(cluster.ring.members)
     missing = [region for region in REGIONS if region not in regions]
     size, region, joins = 1 + rng.below(REGION_NODES_MAX), rng.choice(list(regions)), rng.chance(0.6)

@@ -73,15 +73,15 @@ class Machine:
         self.ready = False
         """True if the node has reported that it accepts requests."""
         self.lost_us = -1
-        """When the disk last lost data that its durability mode does not protect. -1 if it never did."""
+        """When a fault last hit the disk in a way that may lose acknowledged writes. -1 if none has."""
         self.ring_votes_lost = False
-        """True if its votes on the ring were wiped with its disk, and their recovery has not been confirmed."""
+        """True if the node may have lost its Paxos votes on ring changes, and is not known to have recovered them."""
         self.votes_lost = False
-        """True if it may have lost its promises and accepted values for `conflicts=none` keys."""
+        """True if the node may have lost its promises and accepted values for `conflicts=none` keys."""
         self.emptied = False
-        """True if its disk was wiped, and the node still has the marker that records the wipe."""
+        """True if the disk was wiped, and the node still has the marker that records the wipe."""
         self.set_back = False
-        """True if its disk was rolled back, so it may hold values that were deleted and collected since."""
+        """True if the disk was rolled back, so it may hold values that were deleted and collected since."""
         self.held = False
         """True while a fault keeps the process down. Nothing else may start it."""
         self.damaged: dict[bytes, tuple[int, bytes]] = {}
@@ -288,7 +288,7 @@ class Cluster:
         process.call_soon(boot)
 
     def _watch_puts(self, node: Node) -> None:
-        """Record what the second round of each put replaces."""
+        """Report to the observer which versions a put replaces when it needs a second round of writes."""
 
         def noted(key: bytes, body: bytes, told: Context) -> None:
             self.observer.second_round(key, decode_record(body).siblings[0].dot, told.clock)
@@ -370,8 +370,10 @@ class Cluster:
             machine.votes_lost = True
 
     def still_damaged(self, stored_key: bytes) -> int:
-        """Return the number of machines that still hold damaged bytes of this record. Their nodes may not have noticed,
-        and may acknowledge from memory that they hold it."""
+        """Return the number of machines that still hold a corrupted copy of this record.
+
+        Their nodes may not have noticed the damage, and may acknowledge writes based on a cached copy.
+        """
         return sum(
             stored_key in machine.damaged and self.stored(number, stored_key) == machine.damaged[stored_key][1]
             for number, machine in self.machines.items()
@@ -434,13 +436,13 @@ class Cluster:
         ]
 
     def has_ring_votes(self, number: int) -> bool:
-        """True if this member still has its votes on the ring, so it can help a wiped member to recover."""
+        """True if this member still has its Paxos votes on ring changes, so it can help a wiped member to recover."""
         machine = self.machines[number]
         if machine.ring_votes_lost and machine.node is not None:
             rings = machine.node.rings
             if rings.may_be_restored or rings.chain.memory in (Memory.LOST, Memory.ABSTAINING):
                 return False
-            # A wiped node acts as a founder until it learns that other members have newer rings.
+            # A wiped node behaves like a founder of a new cluster until it learns that others have newer rings.
             if rings.chain.memory is Memory.FOUNDING:
                 return rings.chain.ring.version + 1 >= self.ring.version
             machine.ring_votes_lost = False
@@ -467,7 +469,7 @@ class Cluster:
 
     @property
     def days_ms(self) -> int:
-        """Return the total time that was skipped so far."""
+        """The total time by which `pass_days` has advanced the wall clocks."""
         return self._days_ms
 
     def pass_days(self, by_ms: int) -> None:

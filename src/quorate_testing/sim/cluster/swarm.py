@@ -61,7 +61,7 @@ class Choices(msgspec.Struct, frozen=True):
     next_day: bool
     """True if the clocks skip past `grace` after the cluster has healed, so that tombstones are collected."""
     calm_ms: int
-    """How long clients go on after the faults have stopped."""
+    """How long the clients continue after the faults have stopped."""
     strict_buckets: tuple[bytes, ...]
     last_write_wins: tuple[bytes, ...]
     """The buckets that use last-write-wins. The others keep siblings."""
@@ -90,7 +90,7 @@ class Choices(msgspec.Struct, frozen=True):
 
 
 def choose(streams: Streams, options: SimOptions) -> Choices:
-    """The configuration of the seed that `streams` belong to."""
+    """Draw the configuration of one run from its random `streams`, keeping whatever `options` specify."""
     rng = streams.stream("options")
     durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
     options_of_nodes = _options_of_nodes(rng, has_bursts(streams, options))
@@ -162,14 +162,16 @@ def _layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
 
 
 def durability_of(streams: Streams, options: SimOptions) -> Durability:
-    """Choose the durability for the mixed and buckets workloads. Their blackouts drop unsynced writes only with
-    `fsync`."""
+    """Choose the durability for the mixed and buckets workloads.
+
+    With blackouts, prefer `fsync`: only in that mode do these workloads let a blackout drop unsynced writes.
+    """
     needs_syncs = BLACKOUT in options.faults and streams.stream("options", "durability").chance(0.7)
     return options.durability or ("fsync" if needs_syncs else "os")
 
 
 def has_bursts(streams: Streams, options: SimOptions) -> bool:
-    """True if requests come in bursts. With a planted bug, they do exactly if its name mentions batches."""
+    """True if clients send requests in bursts. With a planted bug, true only if the bug's name contains "batch"."""
     if options.mutant:
         return "batch" in options.mutant
     return streams.stream("options", "batches").chance(BURSTS_SHARE)

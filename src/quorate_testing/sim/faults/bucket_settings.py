@@ -80,7 +80,7 @@ class BucketChanges:
         node.set_bucket(bucket, changes, replied)
 
     def _choose_n(self, rng: SeededRng) -> dict[str, str]:
-        """Choose a new n. An n below three is rare, because then no replica may lose data."""
+        """Choose a new n, rarely below three: with fewer replicas, no fault may destroy data, so the run tests less."""
         return {"n": str(min(rng.choice((1, 2, 3, 3, 3, 4, 5)), len(self._cluster.ring.members)))}
 
     def _choose_changes(self, rng: SeededRng) -> dict[str, str]:

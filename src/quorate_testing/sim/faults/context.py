@@ -7,8 +7,8 @@ survives on another disk:
 - A power cut loses unsynced data. It is always allowed with `fsync`. With `os`, it is allowed only if other disks have
   the acknowledged writes.
 - Wiping a disk, or flipping a bit of a record, is allowed only if other disks have the same data.
-- A `conflicts=none` key needs a majority of its replicas, so only one at a time may lose its votes. It also needs
-  a majority of the ring's voters.
+- A `conflicts=none` key needs a majority of its replicas, so only one replica at a time may lose its consensus state
+  (its *votes*). A majority of the members that vote on ring changes must keep theirs too.
 - A failing disk loses no synced data, and is always allowed. Losing unsynced data after a failed sync counts as a power
   cut.
 
@@ -31,7 +31,7 @@ from quorate_testing.sim.base.trace import KIND_FAULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 
 REPLICAS_MIN = 3
-"""With fewer replicas, a majority is all of them, so none may lose data."""
+"""Minimum replicas of a `conflicts=none` key for one of them to lose data. With fewer, a majority is all of them."""
 
 
 class FaultInstance:
@@ -74,11 +74,11 @@ class FaultContext:
         self._skipped = skipped
         self.running = False
         self.enabled: Collection[str] = ()
-        """The kinds that may happen in this run."""
+        """The kinds of faults that may occur in this run."""
         self.survives_power_loss = cluster.defaults.durability == "fsync"
         """True if acknowledged writes survive a power cut without help from other replicas."""
         self.may_forget: Callable[[int], bool] = lambda number: True
-        """Returns True if this member may lose its votes."""
+        """Returns True if a fault may destroy this member's votes on ring changes."""
         self.counts: dict[str, int] = {}
         self.injected_names: dict[str, bool] = {}
         """Names of the faults that had an effect, in order."""
@@ -171,8 +171,10 @@ class FaultContext:
         return not lost or len(machines) - len(lost) >= majority(everyone)
 
     def _another_disk_is_wiped(self, victim: int) -> bool:
-        """True if transactions have run and another node's disk was wiped. A second lost disk would then need an
-        operator, even if the two nodes share no keys."""
+        """True if transactions have run, and a disk other than the victim's is still marked as wiped.
+
+        Recovering from a second lost disk would then need an operator, even if the two nodes share no keys.
+        """
         machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
         if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
             return False

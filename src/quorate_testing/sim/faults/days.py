@@ -5,8 +5,8 @@ then every wall clock jumps by the same amount. In most scenarios, some nodes ar
 `grace`: one node, a rack, or all but one. They are killed, stopped or partitioned. Between two jumps, clients delete
 values that the absent nodes still hold.
 
-No write may be lost, and no deleted value may reappear. A jump waits until no process is paused, because a message in
-its memory would become a day old without notice.
+No write may be lost, and no deleted value may reappear. A jump waits until no process is paused, because a paused
+process could not detect that the messages in its memory are a day old.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ POLLS_MAX = 80
 FAULT_FREE_MS = 30_000
 """A time without faults that lets nodes find tombstones, confirm that they may be removed, and remove them."""
 GRACE_MARGIN_MS = 90_000
-"""How much shorter or longer than `grace` an absence is. This margin exceeds the maximum clock skew."""
+"""An absence is this much shorter or longer than `grace`. The margin exceeds the maximum clock skew."""
 
 
 class Clients(Protocol):
-    """The part of a workload that faults use."""
+    """The methods through which faults inspect a workload, and pause its clients."""
 
     def workload_data(self) -> WorkloadData: ...
 
@@ -144,7 +144,7 @@ class DaySkipper:
         self._await_quiet(steps, away, POLLS_MAX, QUIET_MS // POLL_MS)
 
     def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
-        """Wait until the clients have been idle for `quiet` polls, and only the absent nodes are down or paused."""
+        """Skip time once the clients have been idle for `quiet` polls, and all nodes but those `away` are running."""
         if polls and (not self._workload.is_quiet() or not self._other_nodes_are_running(away)):
             self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
         elif polls and quiet:

@@ -97,7 +97,7 @@ class FailingDisks:
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
     def _end(self, machine: Machine, fault: FaultInstance) -> None:
-        """Repair the disk, and restart its process if that has seen a failure."""
+        """Repair the disk, and restart the node's process if it is down or has seen a failed write or sync."""
         scene, number, rng = self._fault_context, machine.number, fault.rng
         machine.disk.repair()
         how = rng.choice(("stop", "kill", "power"))

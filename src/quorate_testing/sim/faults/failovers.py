@@ -17,10 +17,11 @@ PAUSE_MS: Final = 100.0
 """The mean time from the end of one failover to the next."""
 POLL_INTERVAL_MS: Final = 0.5
 LAGS_MS: Final = (0.0, 30.0, 300.0)
-"""Possible times for which one follower receives nothing from the leader before the failover. The longest lets the
-leader checkpoint entries that the follower lacks."""
+"""Possible durations for which one follower receives nothing from the leader before the failover. The longest lets the
+leader checkpoint entries that the follower lacks.
+"""
 UNANSWERED_MS: Final = 30.0
-"""For this long, followers still receive the leader's last entries, but their replies are lost."""
+"""For this long before a failover, followers still receive the leader's entries, but their replies are lost."""
 ABSENCES_MS: Final = (50.0, 200.0, 500.0)
 KILLED_SHARE: Final = 0.2
 

@@ -1,8 +1,8 @@
 """Injects hardware faults: clock jumps, slow disks and bit flips.
 
 Bits flip only where a node must recover. Records are restored from other replicas, hints count as lost, and saved hash
-trees are rebuilt. Bits never flip in the epoch counter or the ledger of rings. A node would then refuse to start and
-its operator would replace the disk, which the wipe fault covers.
+trees are rebuilt. Bits never flip in the epoch counter or the ledger of rings. Damage there makes a node refuse to
+start, so its operator would replace the disk, and the wipe fault covers that case.
 """
 
 from __future__ import annotations
@@ -87,13 +87,13 @@ class HardwareFaults:
         return f"n{number} {'the hint ' if space == Space.HINTS else ''}{key!r}"
 
     def _saved_trees(self, number: int) -> list[bytes]:
-        """The keys of the trees' checkpoints and journal."""
+        """Return the keys under which this node has stored the checkpoints and journal of its hash trees."""
         return [
             key for key in self._fault_context.cluster.machines[number].disk.keys[Space.META] if key.startswith(TREES)
         ]
 
     def _may_damage(self, number: int, stored_key: bytes) -> bool:
-        """False for the last intact copy of an acknowledged write, and for a key's only replica."""
+        """True if a fault may corrupt this copy: it is neither the key's only replica, nor a write's last copy."""
         if all(len(side) == 1 for side in self._fault_context.cluster.rings.newest.placement(stored_key).sides):
             return False
         only_synced_data_counts = self._fault_context.only_synced_data_counts

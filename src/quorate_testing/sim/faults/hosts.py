@@ -49,8 +49,10 @@ class HostFaults:
         return self._cut_power(fault.rng.sample(members, 2), fault, first_stays_off=True)
 
     def _cut_power(self, victims: list[int], fault: FaultInstance, first_stays_off: bool) -> str:
-        """Cut the victims' power, unless a store is bootstrapping: a power cut on top of a lost disk needs an
-        operator."""
+        """Cut the victims' power, unless a node is still recovering lost data or votes.
+
+        The cluster could not recover from both faults together without an operator.
+        """
         scene, cluster = self._fault_context, self._cluster
         if cluster.bootstrap() or not all(map(cluster.has_ring_votes, cluster.awaited_members())):
             return ""

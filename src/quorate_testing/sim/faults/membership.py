@@ -5,8 +5,8 @@ operator also aborts plans, changes weights, addresses and bucket settings, decl
 restarts removed members from their old disks. Nodes are killed along the way: the one that took the request, new
 members, and senders or receivers of a plan's messages.
 
-A candidate has no process, only a `Candidacy` that is passed to the node that makes the plan. Its machine starts,
-promptly or late, when a decided ring contains it.
+A *candidate*, a node that waits to join, has no process, only a `Candidacy` that is passed to the node that makes the
+plan. Its machine starts, promptly or late, when a decided ring contains it.
 
 These actions stay within what the store guarantees. A member leaves only if every acknowledged write survives without
 its disk. From then on no fault may rely on that disk, because the plan does not wait for it. Reads and writes below the
@@ -205,7 +205,10 @@ class MembershipChanges:
         return not busy and self._faults.scene.can_lose_disk(number)
 
     def _may_forget(self, number: int) -> bool:
-        """True if enough voters would keep their votes if this one lost its disk. Otherwise only `force` would help."""
+        """True if a majority of the ring's voters would keep their votes if member `number` lost its disk.
+
+        Otherwise only `quorate force` could change the ring again.
+        """
         transition = self._cluster.ring.transition
         sides = [list(voters(self._cluster.ring))]
         if transition is not None:
@@ -342,8 +345,7 @@ class MembershipChanges:
             self._begin(fault, change, "stopped", victim)
 
     def _advises_force(self, refusal: Failure, lost: str) -> bool:
-        """True if `refusal` recommends `quorate force --lost` for this member, and any condition that it
-        states holds."""
+        """True if `refusal` recommends `quorate force --lost` for the member `lost`, and the advice applies now."""
         cluster = self._cluster
         if "If no node can vote" in refusal.message and (
             self._running or any(map(cluster.has_ring_votes, cluster.awaited_members()))
@@ -352,7 +354,9 @@ class MembershipChanges:
         return f"`quorate force --lost {lost}`" in refusal.message
 
     def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
-        """Force out the lost member, as a refusal advised. After a blackout, too few others may be able to vote."""
+        """Remove the lost member with `force`, as a refusal advised. After a blackout, a majority may be unable to
+        vote.
+        """
         number, node = self._any_ready_node(fault)
         if node is None or not self._lost_member:
             return
@@ -380,7 +384,7 @@ class MembershipChanges:
         cluster.start(number)
 
     def moved_members(self) -> list[int]:
-        """Return the members whose address differs from that in the newest ring."""
+        """Return the members that have restarted at an address that the newest ring does not list yet."""
         machines, members = self._cluster.machines, self._cluster.ring.members
         return [one.number for one in members if _addresses(one) != _addresses(machines[one.number].own)]
 

@@ -136,7 +136,7 @@ class ProcessFaults:
         return {number: cluster.machines[number].disk.take_snapshot() for number in cluster.present_machines()}
 
     def set_back(self, victim: int, picture: DiskSnapshot, restarted: bool, fault: FaultInstance) -> str:
-        """Roll a disk back to `picture`, if it may lose its later writes."""
+        """Roll a disk back to `picture`, if losing its later writes is allowed. Returns "" if it is not."""
         if MEMBERSHIP in self._fault_context.enabled or not self._fault_context.can_lose_disk(victim):
             return ""
         self._fault_context.history.losses_us.append(self._fault_context.cluster.loop.now_us)

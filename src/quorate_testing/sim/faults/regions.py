@@ -9,7 +9,7 @@ from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Inje
 from quorate_testing.sim.faults.processes import ProcessFaults
 
 CUT_MS: Final = (500.0, 40_000.0)
-"""Usually longer than the timeouts of hints and exchanges, and sometimes until all faults end."""
+"""The range of durations of a cut: usually beyond the timeouts of hints and repair, sometimes until all faults end."""
 
 
 class RegionFaults:

@@ -77,7 +77,7 @@ class Faults:
         assert {*self._inject, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
 
     def leave_out(self, kind: str) -> None:
-        """Do not draw this kind, because the workload injects it itself."""
+        """Remove this kind of fault from the random schedule, because the workload injects it itself."""
         self._drawn = [other for other in self._drawn if other != kind]
 
     def start(self) -> None:
@@ -119,7 +119,7 @@ class Faults:
         self._schedule()
 
     def _inject_next(self, letter: str, kind: str, busy: bool) -> None:
-        """Inject the next fault. If `busy`, skip it, but still use up its name."""
+        """Inject the next fault, unless `busy`. A skipped fault still takes a number, so later names do not change."""
         self._names_given[letter] += 1
         fault = self.scene.fault_named(f"{letter}{self._names_given[letter]}")
         if fault is None or busy:

@@ -18,7 +18,7 @@ class MachineClock:
     __slots__ = ("_loop", "_monotonic_offset_ms", "rate", "wall_offset_ms")
 
     def __init__(self, loop: VirtualLoop, rate: float, wall_offset_ms: float, monotonic_offset_ms: float) -> None:
-        """`rate`: milliseconds of this machine in one true millisecond."""
+        """`rate` is the clock drift: the machine's milliseconds per true millisecond."""
         self._loop = loop
         self.rate = rate
         self.wall_offset_ms = wall_offset_ms

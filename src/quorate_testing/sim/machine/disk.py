@@ -87,7 +87,7 @@ class Disk:
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
         self.read_ms = 0.0
-        """For engines opened from now on, the time to read a row that is not among their `cached_rows`."""
+        """The time to read a row that is not cached. A change applies only to engines that are opened later."""
         self.cached_rows = 100_000
         self.on_failed: Callable[[StorageError], None] = lambda error: None
         """Called on the first failed write or sync of each engine."""
@@ -293,8 +293,9 @@ class Disk:
 
 
 def _space_for(space: Space, key: bytes) -> Space:
-    """Pages are stored separately from records, so that checks and faults can treat every pair of `Space.DATA` as a
-    record.
+    """Return the space that the simulated disk uses for `key`.
+
+    Pages of collections go to `Space.META`, so that checks and faults can treat everything in `Space.DATA` as a record.
     """
     return Space.META if space == Space.DATA and key.startswith(PAGES) else space
 

@@ -1,4 +1,4 @@
-"""Paged collections in the simulator. With `--small-pages`, nearly every collection has pages of about two elements."""
+"""Helpers for collections that are stored in pages. With `--small-pages`, a page has about two elements."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def with_all_elements(pages: PageSet, result: GetResult) -> GetResult:
 
 
 def with_pages(pages: PageSet, body: bytes) -> Iterator[bytes]:
-    """Yield the bodies that `quorate restore` sends for a record."""
+    """Yield the bodies that `quorate restore` sends for a record: its pages, children first, and then the record."""
 
     def below(roots: list[bytes]) -> Iterator[bytes]:
         for root in roots:

@@ -13,7 +13,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 
 ROWS_PER_BLOCK: Final = 4
-"""A scan waits for the disk once per this many cold rows."""
+"""A scan waits for the disk once per this many uncached rows."""
 
 
 def has_slow_reads(streams: Streams, options: SimOptions) -> bool:
@@ -21,7 +21,7 @@ def has_slow_reads(streams: Streams, options: SimOptions) -> bool:
 
 
 class SlowReads:
-    """A simulated cache in which every row, even an absent one, is cold until it is read or written."""
+    """A simulated cache in which every row, even an absent one, is *cold* (uncached) until it is read or written."""
 
     def __init__(self, scheduler: Scheduler, rng: Rng, read_ms: float, rows_max: int) -> None:
         self._scheduler = scheduler
@@ -32,10 +32,10 @@ class SlowReads:
         self._on_speed: Callable[[bool], None] = lambda is_slow: None
         self.waited_ms = 0.0
         self.on_blocked: Callable[[Row], None] = lambda row: None
-        """Called when a get on the event loop finds its row cold."""
+        """Called when a get on the event loop would block, because its row is not cached."""
 
     def set_latency(self, read_ms: float) -> None:
-        """Empty the cache, and let a read take `read_ms` on average. With 0, no row is cold."""
+        """Empty the cache, and let a read take `read_ms` on average. With 0, every row counts as cached."""
         self._read_ms, self._cached = read_ms, {}
         self._on_speed(read_ms > 0)
 

@@ -1,7 +1,8 @@
 """The availability check in a partition: two isolated nodes serve shopping carts, whether or not they are replicas.
 
-The model allows any refusal, and lets the clocks decide between concurrent TTLs. So these keys have a script with exact
-replies instead: the small side refuses nothing, and no removed item or replaced value returns afterwards.
+The model in `sim/model` is too lenient for this: it allows any refusal, and either of two concurrent TTLs. So these
+keys follow a script with exact replies: the two nodes refuse nothing, and no removed item or replaced value returns
+afterwards.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ class Clients:
         """True if this round has had faults."""
         self.ever_disturbed = False
         self.moving = False
-        """True if a region joins in this round. Its clients may miss their own latest writes."""
+        """True if a region joins in this round. Clients in that region may miss their own latest writes."""
 
     def send(self, client: int, number: int, subject: KeyUnderTest, request: Request, then: Callable[[], None]) -> None:
         """Send a request through node `number`, and call `then` once its outcome is recorded."""
@@ -133,7 +133,7 @@ class Clients:
         connection.send(pipeline, answered)
 
     def flush(self, number: int, subjects: Sequence[KeyUnderTest], then: Callable[[], None]) -> None:
-        """Send FLUSHALL, and record it as a delete of each key and twin, conditional on the flush listing that key."""
+        """Send FLUSHALL, and record it as a DEL of each key and its twin. The flush may skip keys that have expired."""
         connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
 
         def answered(replies: list[Any]) -> None:
@@ -231,8 +231,10 @@ def _add(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> 
 
 
 def _add_repeat(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> None:
-    """Record a retry. All attempts count as one write: if the first was done, the retry must have no effect and
-    report none.
+    """Record the retry of a write with an operation id.
+
+    All attempts count as one write, so if the first one succeeded, the retry must change nothing and must not be
+    refused.
     """
     first = subject.attempts[operation.commands[0]]
     if not first.known:

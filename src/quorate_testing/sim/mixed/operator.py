@@ -26,7 +26,9 @@ from quorate_testing.sim.machine.pages import with_pages
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
 NOTHING_IS_LOST: Final = Remedy(accept_partial_transactions=True)
-"""Overrides the warning about data loss: the nodes cannot know that the lost region had sent all its writes."""
+"""Overrides the warning about data loss. The workload knows that the lost region had replicated all its writes, but the
+nodes cannot know that.
+"""
 
 Reply = Callable[[Admin | Failure], None]
 Backup = list[tuple[bytes, bytes]]
@@ -45,7 +47,7 @@ class Operator:
         """Number of the operator's requests that have not completed."""
         self.last_failure = ""
         self._sources: dict[str, Source] = {}
-        """The origin that each bucket's latest backup records. A restore into the same bucket is a merge."""
+        """For each bucket, the kind of source that its latest backup came from, which a merging restore needs."""
         cluster.rings.on_newest.append(self._start_newcomers)
 
     def order(self, give: Callable[[Node, Reply], None]) -> None:
@@ -85,7 +87,7 @@ class Operator:
     def convert(self, name: str, conflicts: str) -> None:
         """Change a bucket's `conflicts`, and retry if a fault makes the cluster abort the change.
 
-        The change is done only when every running node has answered its attempts. An unanswered one may still take
+        The change counts as done only when no running node has an unanswered attempt. Such an attempt could still take
         effect, and would undo the next conversion.
         """
         changes = {"conflicts": conflicts, "strict": "default"}

@@ -48,7 +48,7 @@ from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, ex
 from quorate_testing.sim.observers.observer import Observer
 
 SECONDS_PER_ROUND: Final = 10
-"""`SimOptions.seconds` divided by this gives a run's number of rounds, however long the rounds really take."""
+"""A run has `SimOptions.seconds / SECONDS_PER_ROUND` rounds, however long each round really takes."""
 FAULTS: Final = (
     *("kill", "restart", "homes", "homes", "pause", "partition", "partition", "isolate", "one way", "bridge"),
     *("reset", "slow node", "loss", "duplication", "reordering", "region cut", "region cut"),
@@ -262,7 +262,10 @@ class MixedSimulation:
             self._settle()
 
     def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
-        """Return an operator's action, if the seed enables `feature` and the action is drawn this time."""
+        """Decide whether the operator takes an action that uses `feature`, with the probability `share`.
+
+        Returns the action's name and random stream, or None if it is skipped or the seed does not enable `feature`.
+        """
         act = self._fault_context.fault_named(name)
         if act is None or feature not in self._features or not act.rng.chance(share):
             return None
@@ -311,7 +314,10 @@ class MixedSimulation:
             )
 
     def _begin_last_moves(self, region: str, number: int) -> dict[Move, list[Any]]:
-        """Start moves while frames from `region` are being lost. Each move's reply is later appended to its list."""
+        """Start RENAMEs and SMOVEs while frames from `region` are being lost.
+
+        Returns an empty list for each move, to which its reply is appended when it arrives.
+        """
         act = self._draw_action(f"m{number}", "rename", 1.0)
         if act is None:
             return {}

@@ -13,7 +13,7 @@ from quorate_testing.sim.model.commands import Command
 
 KEY: Final = "key"
 TWIN: Final = "twin"
-"""A key in another bucket that `KEY` is copied to and from."""
+"""The placeholder for a key in another bucket that `KEY` is copied to and from."""
 FULL_READ: Final = ("KV.GET", KEY)
 """A command that reads the value, its type, its content type and its expiry."""
 
@@ -65,8 +65,8 @@ class Traffic:
         return Request(((name, KEY, *arguments),))
 
     def write(self, alone: bool, first_client: bool) -> list[Request]:
-        """Draw a write, with the read that it needs. `alone` is true if no other client writes the key in this
-        round.
+        """Draw a random write, together with any read that belongs to it. `alone` is true if no other client writes the
+        key in this round.
         """
         rng = self._rng
         feature = rng.choice(("rename", "multi", "script", "context", "", "", "", ""))

@@ -2,7 +2,7 @@
 
 It imports nothing from `quorate`. Read it in this order:
 
-- `facts`: how a key is modelled, and when it expires.
+- `facts`: how a key is modelled as a set of *facts*, and when it expires.
 - `commands`: what each command does to the facts that it sees.
 - `search`: which facts a command must see, and the search for an explanation of a history.
 """

@@ -1,5 +1,6 @@
-"""Defines each command's reply, and how it changes the facts that it sees. It behaves the same alone, in MULTI and
-in a script.
+"""Defines each command's reply, and how it changes the facts that it sees.
+
+A command behaves the same on its own, in MULTI and in a script.
 """
 
 from __future__ import annotations
@@ -150,8 +151,8 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
 
 
 def _inherited_lifetime(step: Step, key: Key, target: Key | None = None) -> Moment | None:
-    """Return the lifetime of a value that is rewritten, or copied to `target`. Its bounds are widened by the command's
-    duration.
+    """Return the expiry that a value inherits when it is rewritten, or copied to `target`. The command's duration
+    widens the expiry's bounds.
 
     A key's own TTL is kept. A TTL that came from the bucket is replaced by the `ttl` of the target's bucket, if that
     has one.
@@ -335,8 +336,9 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
 
 
 def _contexts(step: Step, key: Key, words: list[str]) -> object:
-    """Run the commands that use contexts. The client names each context, such as `@7`; `KV.GET key @7` and `WATCH
-    key @7` record one.
+    """Run the commands that use contexts.
+
+    Contexts have symbolic names, such as `@7`. `KV.GET key @7` and `WATCH key @7` record a context under that name.
     """
     match words:
         case ["KV.GET" | "KV.RANGE" | "WATCH" as command, *names]:
@@ -370,7 +372,7 @@ def _visible(key: Key) -> frozenset[Fact]:
 
 
 def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
-    """Return all facts that the read saw, and those of them that had not expired."""
+    """Return two sets for the context `name`: all facts that its read saw, and those that had not expired."""
     nothing: tuple[frozenset[Fact], frozenset[Fact]] = frozenset(), frozenset()
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
 
@@ -392,8 +394,10 @@ def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
-    """True if the key is unchanged since the context. A write that left the value as it was may also count as a
-    change."""
+    """True if the key counts as unchanged since `context` was read.
+
+    The model also allows False for an equal value, because a write may have left the value as it was.
+    """
     seen = _context(step, context)[1]
     return (seen == _visible(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
 

@@ -42,7 +42,7 @@ class Moment(NamedTuple):
 NEVER: Final = Moment(inf, inf)
 LONG_AGO: Final = Moment(0, 0)
 
-# The origin of a lifetime. Among concurrent lifetimes, a higher rank beats a lower one.
+# The rank of a *lifetime*, the fact that holds a key's expiry. Among concurrent lifetimes, the higher rank wins.
 FROM_EXISTING_KEY: Final = 0
 """The lifetime comes from a write to an existing key, which keeps the key's own TTL or restarts the bucket's."""
 FROM_CREATION: Final = 1

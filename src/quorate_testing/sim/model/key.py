@@ -32,7 +32,7 @@ class Refused(Exception):
 
 @dataclass(slots=True)
 class Step:
-    """One command in progress. It changes `facts`."""
+    """The state in which the model runs one command. The command changes `facts`."""
 
     write: int
     now: Moment
@@ -193,7 +193,9 @@ class Key:
         self.add(LIFETIME, "", Expiry(since, end, self._is_own(own_end), rank, self._step.write))
 
     def continue_generation(self, before: Expiry) -> None:
-        """Let the new value's lifetime also apply to the writes that are concurrent with the replacement."""
+        """Optionally backdate the new value's lifetime to that of the replaced value, so that it also applies to
+        concurrent writes.
+        """
         if not self._step.alone and not self.choose.maybe():
             [fact] = [fact for fact in self.live if fact.type == LIFETIME and fact.write == self._step.write]
             self._remove([fact])

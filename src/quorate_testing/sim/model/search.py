@@ -3,13 +3,13 @@
 - In a `conflicts=none` bucket, an operation sees all that come before it, and the order respects real time. That is
   linearizability.
 - In an always-writable bucket, it sees the acknowledged operations whose quorums overlap with its own, and any of the
-  others. Where operations do not overlap, this leaves one possibility.
+  others. If no operations are concurrent, this leaves only one possibility.
 - While no node has failed, one coordinator does all APPENDs of a key, so each sees those that come before it. In an
   `lww` bucket of one region, that holds for acknowledged APPENDs under any fault.
 - Of two GETDELs that return a value, one sees the other, under any fault and in any regions. Two GETSETs or GETDELs
   never return the same increment.
 - An operation with an unknown outcome happens entirely or not at all. One that was not done is not in the history.
-- A write with a context may be refused in two cases: the context is of a large collection whose counters may have
+- A write with a context may be refused in two cases: the context comes from a large collection whose counters may have
   grown, or it is from before the bucket left `conflicts=none` and the key may have changed. Such a context may also be
   refused by a coordinator that lacks its version.
 """
@@ -54,13 +54,15 @@ NO_TOTALS: Final = commands.Error("ERR no totals")
 
 _SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
 _ADDITIONS: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
-"""The coordinator of these commands may write before it has read the other replicas."""
+"""Commands whose coordinator may write before it has read the other replicas."""
 _DELETES: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
 _REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
-"""COPY and RENAME write a string with an ordinary put."""
+"""Commands that write a plain value. COPY and RENAME are included, because they write a string with an ordinary put."""
 _REPLACEMENTS: Final = _PUTS | {"DEL", "KV.DEL", "PEXPIREAT", "HSET", "ZADD"}
-"""PEXPIREAT is a DEL if its time has passed."""
+"""Commands that replace a value or an element. PEXPIREAT is included, because it deletes the key if its time has
+passed.
+"""
 _LIFETIME_COMMANDS: Final = frozenset({"PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX"})
 
 
@@ -119,12 +121,14 @@ class Operation:
 
     @property
     def takes_turns(self) -> bool:
+        """True if this edit of a string is serialized with the key's other edits, so it sees all earlier ones."""
         is_edit = self.keeps_expiry and self.known
         needs_majority = self.one_region and self.conflicts == ("lww",) and self.commands[0][0] == "APPEND"
         return is_edit and (self.one_coordinator or needs_majority) and len(self.conflicts) == 1
 
     @property
     def takes_value(self) -> bool:
+        """True for a GETDEL that returned a value, while the bucket's `conflicts` was not changing."""
         is_taken = self.commands[0][0] == "GETDEL" and any(isinstance(reply, str) for reply in self.replies or ())
         return is_taken and len(self.conflicts) == 1
 
@@ -166,7 +170,10 @@ def must_see(first: Operation, second: Operation) -> bool:
 
 
 def _may_see(first: Operation, second: Operation) -> bool:
-    """True if `first` began in time for `second` to see it. A client's next request begins as its last one ends."""
+    """True if `first` began early enough for `second` to see it.
+
+    An operation that began exactly when `second` ended is usually the same client's next request, and does not count.
+    """
     return not second.known or first.began_us < second.ended_us or first.began_us == second.began_us
 
 
@@ -223,9 +230,12 @@ def _takes(write: Operation, put: Operation) -> bool:
 
 
 def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
-    """True if `write` may be refused with `NO_TOTALS`. Either the key is a large collection with counters, and a
-    counter grew since the read or the coordinator may lack the version that was read. Or the read ran under
-    `conflicts=none`, and the key may have changed since."""
+    """True if `write` may be refused with `NO_TOTALS`, which can happen in two cases.
+
+    The key is a paged collection with counters, and either a counter grew after the context was read, or the
+    coordinator may lack the version that was read. Or the context was read under `conflicts=none`, and the key may have
+    changed since.
+    """
     read = write.follows
     if read is None or write.uses_consensus:
         return False
@@ -251,7 +261,7 @@ def _may_differ(read: Operation, write: Operation, history: Sequence[Operation])
 
 
 def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
-    """True for a put that may have a second round, during which another write may have read and replaced its value."""
+    """True if a put's value may reappear: a concurrent write may have replaced it between the put's two rounds."""
     words = put.commands[0]
     replaces_all = "CTX" not in words or "lww" in put.conflicts
     if put.uses_consensus or words[0] not in _PUTS or not replaces_all or put.keeps_expiry:
@@ -394,7 +404,7 @@ class _Search:
         common, recent = self._fold(done, common, recent)
         while (with_reads := self._with_reads(done, common, recent)) != done:
             done, unfolded = with_reads, recent
-            common, recent = self._fold(done, common, recent)  # These reads may have been the last of their round.
+            common, recent = self._fold(done, common, recent)  # Placing these reads may have completed their round.
             if recent == unfolded:
                 break
         if not self._known_mask & ~done:
@@ -439,7 +449,7 @@ class _Search:
         return moves
 
     def _has_unexplainable_read(self, number: int, done: int) -> bool:
-        """True for an unexplained read that ended before all remaining writes began."""
+        """True if operation `number` is a read that no remaining write can explain, because all began too late."""
         return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
 
     def _intermediate_states(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
@@ -504,6 +514,7 @@ class _Search:
         return done
 
     def _fold(self, done: int, common: State, recent: _Recent) -> tuple[State, _Recent]:
+        """Merge into `common` the recent states that every remaining operation must see, and return both."""
         remaining = (1 << len(self._history)) - 1 & ~done & ~self._see_all
         rest = []
         for number, state in recent:

@@ -59,7 +59,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
-    stop_comparing(patches)  # Replicas then differ for long enough that a tombstone collection runs while they do.
+    stop_comparing(patches)  # Without anti-entropy, replicas still differ when tombstones are collected.
 
 
 @mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _DAYS, _WHY)

@@ -49,7 +49,7 @@ ALIASES: Final = {
     "a-repaired-copy-counts-as-a-vote": "a-get-ignores-the-tails",
     "registers-are-merged-by-time": "writes-of-a-round-share-a-ballot",
 }
-"""Released names of bugs in the consensus of 0.10, each with the closest bug of replica groups."""
+"""Maps names of bugs in release 0.10's per-key consensus to the most similar bugs in replica groups."""
 PLAIN: Final = SimOptions()
 """The default options of `quorate sim`."""
 SHORT: Final = SimOptions(seconds=20)
@@ -71,8 +71,10 @@ class Mutant(msgspec.Struct, frozen=True):
     why_these: str
     """Why the default options do not suffice. Empty if they do."""
     unseen_because: str
-    """Why no seed can find the bug: another safeguard covers it, or the checks exempt it. Such a mutant is not searched
-    for. If two safeguards cover each other, another mutant disables both. Empty for all others."""
+    """Why no seed can find the bug, for example because another safeguard hides it. Empty if a seed can find it.
+
+    Such a mutant is not searched for. If two safeguards hide each other's bugs, another mutant disables both.
+    """
     plant: Plant
 
 
@@ -87,7 +89,7 @@ def mutant(
     why_these: str = "",
     unseen_because: str = "",
 ) -> Callable[[Plant], Plant]:
-    """Register the function below under its own name, with dashes. For the arguments see `Mutant`."""
+    """Return a decorator that registers a function as a mutant, named with dashes. `Mutant` explains the arguments."""
 
     def register(plant: Plant) -> Plant:
         name = plant.__name__.replace("_", "-")

@@ -22,7 +22,9 @@ RIVALS: Final = SimOptions(
     clients=1,
     faults=(MEMBERSHIP, "partition", "slow link", "pause", "isolate"),
 )
-"""Options with few voters, so that one vote can decide. Proposers compete often, and there is little other load."""
+"""Options with only three voters, so that a single vote can be decisive. Proposers compete often, and there is little
+other load.
+"""
 _WHY_UNDETECTED: Final = (
     "a member would have to restart within the milliseconds of a decision; a model in tests/property covers it"
 )

@@ -26,7 +26,7 @@ from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CONTENTION, FORCE
 
 _options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))
-"""Return options with five nodes. They form several groups, so most transactions use intents."""
+"""Creates options with five nodes. These form several replica groups, so most transactions use intents."""
 NO_OTHER_FAULTS: Final = _options(seconds=0.5, faults=())
 TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 KILLED: Final = _options(seconds=2, faults=("kill",))

@@ -19,7 +19,7 @@ from quorate_testing.sim.mutants.registry import mutant
 
 
 def stop_comparing(patches: Patches) -> None:
-    """Keep all nodes from beginning exchanges."""
+    """Disable anti-entropy on all nodes."""
     patches.replace(AntiEntropy, "_exchange_if_due", lambda self: None)
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
 

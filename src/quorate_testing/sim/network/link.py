@@ -1,4 +1,4 @@
-"""One direction between two members, with its delays and faults."""
+"""A network link in one direction between two members, with its delays and faults."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Link:
         self.recover()
 
     def recover(self) -> None:
-        """Reset the link to a healthy local network: half a millisecond, and occasionally a few."""
+        """Reset the link to that of a healthy local network: no faults, and a mean delay of half a millisecond."""
         self.set_delay(0.1, 0.4)
         self.loss = 0.0
         self.duplication = 0.0

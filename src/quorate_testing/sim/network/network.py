@@ -152,7 +152,7 @@ class Network:
         else:
             self._schedule_delivery(connection, source, target, frame, sent_ms)
             if link.duplicates():
-                # Count the duplicate as sent, as the receiver will count it.
+                # Count the duplicate as a sent frame, so that the sender's and the receiver's counts agree.
                 self._transports[source].sent[target] += 1
                 self._schedule_delivery(connection, source, target, frame, sent_ms)
 
@@ -283,7 +283,7 @@ class Network:
         transport.handler.on_connected(peer)
 
     def _close(self, connection: Connection, member: int, peer: int, tell: bool) -> None:
-        """End the connection on `member`'s side in the next iteration. If `tell`, the other side finds out too."""
+        """Close `member`'s side of the connection, and notify its node. With `tell`, the peer notices the close too."""
         if connection.state[member] == CLOSED:
             return
         was_open = connection.state[member] == OPEN

@@ -1,7 +1,7 @@
 """The simulated `Transport` of one process, and its connections.
 
-A transport admits the same peers as the real handshake: members, lingering former members, and newcomers with a higher
-number than any that it knows.
+A transport admits the same peers as the real handshake: members, former members that may still hand over data, and
+newcomers with a higher number than any that it knows.
 """
 
 from __future__ import annotations
@@ -43,8 +43,10 @@ class Connection:
         return first in ends and second in ends and CLOSED not in self.state.values()
 
     def record_arrival(self, receiver: int, sent_ms: float, received_ms: float) -> float:
-        """Record the arrival of a frame, and return its age as production computes it. Each time is on its own side's
-        clock."""
+        """Record the arrival of a frame, and return its age as the real transport computes it.
+
+        `sent_ms` is by the sender's clock, and `received_ms` by the receiver's.
+        """
         self.heard_ms[receiver] = received_ms
         return self._ages[receiver].of(sent_ms, received_ms)
 

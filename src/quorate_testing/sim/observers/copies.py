@@ -34,9 +34,12 @@ class Copies:
         staying: Callable[[bytes], Container[int]],
         region_of: Callable[[int], str] = lambda member: "",
     ) -> None:
-        """If `synced`, only synced data is durable. The other arguments return members for a key: `read` its read
-        replicas in the newest ring, `all_replicas` its replicas in any ring that may have acknowledged a write, and
-        `staying` the replicas whose records can be relied on."""
+        """With `synced`, only synced data counts as durable.
+
+        Three callbacks return members for a key: `read` its read replicas in the newest ring, `all_replicas` its
+        replicas in any ring that may have acknowledged a write, and `staying` those that remain replicas after the
+        current plan.
+        """
         self._region_of = region_of
         self._disks = disks
         self._read = read
@@ -157,8 +160,10 @@ class Copies:
     def _clocks_without(
         self, member: int, stored_key: bytes, data: Before, hints: Before, victims: Container[int]
     ) -> list[VersionVector]:
-        """Return the clocks that `member` is sure to keep for a key. `data` and `hints` show what survives a power
-        cut."""
+        """Return the clocks of the record and hints that `member` is sure to keep for a key.
+
+        `data` and `hints` have the values that its unsynced keys would revert to in a power cut.
+        """
         values = self._disks[member].values
         clocks: list[VersionVector] = []
         if member in self._staying_replicas(stored_key):

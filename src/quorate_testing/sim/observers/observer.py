@@ -36,7 +36,7 @@ class Observer:
         """(storage key, dot) of values whose lifetime was changed after they had been written."""
         self._seen_clocks: dict[tuple[bytes, Dot], VersionVector] = {}
         self._replaced_in_second_round: dict[tuple[bytes, Dot], VersionVector] = {}
-        """The clock that each dot replaced in the second round of its put."""
+        """For each (storage key, dot), a clock that covers the versions which the put's second round replaced."""
         self._dots_of_value: dict[tuple[bytes, bytes], list[Dot]] = {}
         self._dots_of_operation: dict[tuple[bytes, int], list[Dot]] = {}
         self._bodies_seen: dict[bytes, dict[bytes, None]] = {}
@@ -130,7 +130,9 @@ class Observer:
             acked[actor] = max(acked.get(actor, 0), counter)
 
     def acknowledged_clock(self, key: bytes, clock: VersionVector) -> None:
-        """Record an acknowledged write to a counter or collection. It promises its coordinator's whole clock."""
+        """Record an acknowledged write to a counter or collection. No fault may now destroy anything that `clock`
+        covers.
+        """
         self._acked_clocks[key] = join(self._acked_clocks.get(key, {}), clock)
 
     def collected(self, key: bytes, clock: VersionVector) -> None:
@@ -184,8 +186,8 @@ class Observer:
 
 
 def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:
-    """Return the clock that the coordinator of `dot` certainly had: the events that its first record covers but does
-    not contain.
+    """Return a clock that the coordinator of `dot` had certainly seen: the events that `record` covers, but does not
+    hold as siblings.
 
     The disk's previous record is no substitute: it lacks the events that were stored in the same batch. Siblings beside
     `dot` may have arrived after it.

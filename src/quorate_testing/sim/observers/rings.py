@@ -168,8 +168,11 @@ class Rings:
         return list(found)
 
     def targets(self, home: int, stored_key: bytes, region: str) -> list[list[int]]:
-        """Return the groups of members that may receive a hint for the replica `home`, held in `region`: that replica,
-        or its region's other replicas, in any recent ring. One whole group must have the hint."""
+        """Return the sets of members that a hint for the replica `home` may be delivered to, from a node in `region`.
+
+        Each set is that replica, or the other replicas of its region, in a recent ring. The hint counts as delivered
+        once all members of one set have it.
+        """
         found: list[list[int]] = []
         for known in self.recent():
             regions = known.replicas_by_region(stored_key, region)

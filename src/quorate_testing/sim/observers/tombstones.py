@@ -1,4 +1,4 @@
-"""Tracks the tombstones and expired values that nodes collect, and checks that each collection was allowed.
+"""Tracks the tombstones and expired values that nodes garbage-collect, and checks that each collection was allowed.
 
 A node may drop only siblings that have been dead for longer than `grace`. It may remove a whole record only with proof
 that every replica has the same clock, or has already collected it. (The Dynamo paper has no such proof.) A node may
@@ -68,7 +68,7 @@ class CollectedTombstones:
         self.recent_replicas: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
         """Like `replicas_of`, for each recent ring in which this member is not a replica of the key."""
         self.has_left: Callable[[int], bool] = lambda member: False
-        """Returns True for a former member, which needs only a majority of the replicas to take its data."""
+        """Returns True for a former member. It may delete a record once a majority of the replicas has it."""
         self.set_back: Callable[[int], bool] = lambda member: False
         """Returns True if this member's disk was rolled back, so it may hold collected values."""
         self.violations: list[Violation] = []
@@ -119,7 +119,7 @@ class CollectedTombstones:
         known = [one for one in gone if 0 < dead_since_ms(one) <= horizon_ms]
         known += new.siblings if new is not None else []
         ended = {operation for one in known for operation in (one.operation, *one.ends) if operation}
-        """The operation ids of writes that a kept or long-dead sibling supersedes. Their copies may be dropped."""
+        """The operation ids of writes that were superseded by a kept or collectable sibling, and may be dropped."""
         for sibling in gone:
             since_ms = dead_since_ms(sibling)
             if (since_ms == 0 or since_ms > horizon_ms) and ended.isdisjoint(_operation_ids(sibling)):
@@ -212,13 +212,15 @@ class CollectedTombstones:
         return Record(join(final.clock, self.clocks.get(key, {})), [standing[dot] for dot in sorted(standing)])
 
     def excuses(self, key: bytes, dot: Dot, until_us: int) -> bool:
-        """True if a record that covered `dot` was removed by `until_us`, so a read need not know of it."""
+        """True if a record that covered `dot` was collected by `until_us`, so a read is allowed to miss `dot`."""
         return any(time_us <= until_us and covers(clock, dot) for time_us, clock in self.removals.get(key, ()))
 
 
 def _is_conflict_resolution(old: Record, new: Record) -> bool:
-    """True if a value remains and all removed siblings were deleted, hidden or expiring, as when `conflicts`
-    changes."""
+    """True if a value remains, and every removed sibling was a tombstone, hidden or had a TTL.
+
+    That is how a change of `conflicts` resolves siblings.
+    """
     kept = {sibling.dot for sibling in new.siblings}
     shown = [sibling for sibling in live_siblings(old, 0) if not sibling.expiry_ms]
     return bool(live_siblings(new, 0)) and all(sibling.dot in kept for sibling in shown)

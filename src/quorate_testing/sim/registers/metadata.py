@@ -5,8 +5,8 @@ register. The simulated operator records requests and replies in an `OperatorLog
 registers.
 
 A single member's view may be stale, so registers are read at only two points: when any node first adopts a new ring,
-and on every member once the cluster is idle. A ring is proposed by a node that uses the previous one, so the read lies
-between the first appearances of the two.
+and on every member once the cluster is idle. A ring is proposed by a node that uses the previous ring, so its adoption
+counts as a read at some time after the previous ring first appeared.
 
 *A bucket setting* is a register with unique writes, which `zones` checks.
 
@@ -48,7 +48,7 @@ CHECK: Final = Check.METADATA
 PLANS: Final = "the plan under way"
 """The name of the register that holds the current plan. All other registers are bucket settings."""
 ORDERS_MAX: Final = 100_000
-"""Maximum number of orders and observations in a log. A run produces a few hundred."""
+"""Maximum number of requests, and of observations, in an `OperatorLog`. A run produces a few hundred."""
 
 
 class Order(msgspec.Struct):
@@ -80,22 +80,25 @@ class OperatorLog:
         """Every plan that has appeared in a decided ring."""
 
     def record_request(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
-        """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`. `by` names the
-        operator and the node. Returns the order's number, for `record_reply`."""
+        """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`.
+
+        `by` names the requester in messages. Returns the request's number, for `record_reply`.
+        """
         assert value is not None and value != self._beginnings.get(register), "a value that nobody asked for before"
         assert len(self.orders) < ORDERS_MAX, "a run has so many orders at most"
         self.orders.append(Order(register, value, now_us, moves=moves, by=by))
         return len(self.orders) - 1
 
     def record_reply(self, number: int, reply: Admin | Failure, now_us: int) -> None:
-        """Record the reply to order `number`. Without a reply, its outcome stays unknown."""
+        """Record the reply to request `number`. Without a reply, the request's outcome stays unknown."""
         order = self.orders[number]
         assert order.answered_us is None, "an order is answered once"
         order.answered_us, order.outcome = now_us, outcome_of(reply)
 
     def record_retry(self, number: int) -> None:
-        """Record a retry of order `number`. Both attempts count as one order, and a refusal of either proves nothing,
-        because the other may take effect."""
+        """Record a retry of request `number`. Its outcome then counts as unknown, because one attempt may take effect
+        even if the other is refused.
+        """
         self._retried_orders[number] = True
 
     def newest(self, plan: str | None, properties: Mapping[str, Value], now_us: int) -> None:
@@ -172,8 +175,7 @@ def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX
 
 
 def outcome_of(reply: Admin | Failure) -> Outcome:
-    """Return an order's outcome. A failure means that it had no effect, unless the failure says that this is
-    unknown."""
+    """Return the outcome of an operator's request: ok, failed (without effect), or unknown."""
     if isinstance(reply, Admin):
         return OK
     return UNKNOWN if reply.kind == "unknown" else FAILED

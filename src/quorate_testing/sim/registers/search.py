@@ -1,4 +1,4 @@
-"""Checks a register with compare-and-set for linearizability (Wing and Gong, JPDC 1993; memo: Lowe, CCPE 2017).
+"""Checks a register with compare-and-set for linearizability (Wing and Gong, JPDC 1993; memoization: Lowe, CCPE 2017).
 
 The search is depth-first: it applies an operation that may come next, continues with the rest, and backtracks if
 nothing fits. The problem is NP-complete (Gibbons and Korach, 1997), so three rules prune it:

@@ -63,7 +63,7 @@ def search_seeds(
 
 
 def seen_by(mutant: Mutant, outcome: Outcome) -> Violation | None:
-    """The first violation of a run that counts as finding `mutant`."""
+    """Return the run's first violation of a check that `mutant` is expected to fail, or None."""
     return next((found for found in outcome.violations if found.check in mutant.checks), None)
 
 
@@ -81,8 +81,9 @@ def search_ranges(
 
 
 def median_seeds(hunts: Sequence[SearchResult]) -> float | None:
-    """Return the median number of seeds needed. Failed searches rank highest, and the result is None if the median
-    search failed.
+    """Return the median number of seeds that the searches needed.
+
+    A failed search counts as infinitely many seeds. Returns None if the median is infinite.
     """
     needed = [float("inf") if one.caught_at is None else float(one.caught_at) for one in hunts]
     median = statistics.median(needed)

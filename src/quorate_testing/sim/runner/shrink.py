@@ -34,9 +34,12 @@ PRECISION_SHARE = 0.05
 SEED_CHOSEN_OPTIONS = ("clients", "nodes")
 """Options that are 0 where the seed chooses."""
 DRAWN_MAX = 8
+"""The largest number of clients or nodes that a seed chooses."""
 
 Evaluate = Callable[[Iterable[SimOptions]], Iterator[Outcome]]
-"""Runs candidates in order. It may run ahead, and abandons those runs when the iterator is closed."""
+"""Runs candidate options, and yields their outcomes in order. Runs that it starts early are abandoned when the iterator
+is closed.
+"""
 
 
 class ShrinkResult(msgspec.Struct, frozen=True):

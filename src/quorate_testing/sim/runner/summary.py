@@ -55,8 +55,7 @@ class Versions(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, kw_only=True):
-    """The totals of a batch. `seeds` has the first seed and the requested number of runs. `runs` counts finished
-    runs."""
+    """The totals of a batch. `seeds` is the requested number of runs, and `runs` counts those that have finished."""
 
     first_seed: int
     seeds: int
@@ -80,7 +79,7 @@ class Summary(msgspec.Struct, kw_only=True):
     pairs: dict[str, Count] = {}
     """For each pair of features, the number of keys that used both."""
     unreached: list[str] = []
-    """Expected states that no run was in, if the batch was long and had every kind of fault."""
+    """Expected states that no run reached. Empty unless the batch was long and had every kind of fault."""
     nodes: dict[int, int] = {}
     """Number of runs for each number of founding members."""
     durability: dict[str, int] = {}

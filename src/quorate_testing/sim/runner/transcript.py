@@ -42,7 +42,7 @@ _SUBJECT_OF = {
 DISK = "disk"
 SUBJECTS = ("faults", "clients", "frames", "connections", DISK)
 PENDING_REQUESTS_MAX = 100_000
-"""Maximum number of tracked peer requests about the key that await a reply."""
+"""Maximum number of unanswered peer requests that a transcript tracks in order to show their replies."""
 
 MARK = "!!!"
 """Marks the point where a check found a violation."""
@@ -79,9 +79,9 @@ class Transcript:
         fitting = ("faults", "clients", "frames", DISK) if about else SUBJECTS[:-1]
         self._subjects = {*(only or fitting)}
         self._clients_on_key: dict[int, None] = {}
-        """Clients whose current request concerns the key."""
+        """The clients whose current request concerns the key that the transcript is limited to."""
         self._pending_requests: dict[tuple[int, int], None] = {}
-        """(sender, id) of the peer requests about the key that await a reply."""
+        """(sender, id) of the unanswered peer requests about the key that the transcript is limited to."""
         self.all_violations: list[tuple[int, str]] = []
         """(time in microseconds, text) of each violation, in the order of discovery."""
         simulation.trace.watch = self.event

@@ -26,7 +26,7 @@ from quorate.base.errors import QuorateError
 TASKS_AHEAD_PER_JOB = 3
 JOIN_TIMEOUT_S = 10.0
 LOST_IN_A_ROW_MAX = 8
-"""After this many consecutive lost workers, the pool concludes that no process can start."""
+"""After this many workers in a row have died, the pool gives up."""
 HASH_SEED_VARIABLE = "PYTHONHASHSEED"
 
 Task = TypeVar("Task")
@@ -47,7 +47,7 @@ class _Worker:
         self.process.start()
         theirs.close()
         self.ticket: tuple[int, int] | None = None
-        """Identifies the current task: (call of `results`, index of the task)."""
+        """Identifies the current task as (number of the `results` call, index of the task). None if idle."""
         self.deadline_s = 0.0
 
     def end(self) -> None:

@@ -188,9 +188,11 @@ class Dispatcher:
         return self.cluster.machines[replicas[0]].own.region
 
     def written_in(self, node: int, entry: WriteEntry, clock: VersionVector, repeated: bool) -> str:
-        """Return the region whose replicas stored an acknowledged write. That may not be the region that `node` uses
-        now, if it has adopted a newer ring. A retry in another region stores the first attempt's event there, so the
-        dot alone does not identify the region."""
+        """Return the region whose replicas stored an acknowledged write.
+
+        If `node` has since adopted a newer ring, it may now use another region. The dot alone does not identify the
+        region either, because a retry in another region stores the first attempt's dot there.
+        """
         served = self.served_by(node, entry.storage_key)
         dots = self.cluster.observer.acked_dots(entry, clock)
         count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)

@@ -32,7 +32,7 @@ from quorate_testing.sim.machine.pages import with_all_elements
 from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
 
 COUNTERS: Final = {b"count": COUNTER, b"counts": HASH + b"n"}
-"""The element that is incremented in each key: a string, or a field of a hash."""
+"""For each counter key, the name of the element that clients increment: the whole value, or a field of a hash."""
 COLLECTIONS: Final = {b"set": SET, b"hash": HASH}
 KEYS: Final = (*COUNTERS, *COLLECTIONS)
 NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]

@@ -80,7 +80,7 @@ class RegisterHistory:
 
 
 def value_of(result: GetResult) -> Value:
-    """Return the key's value. Siblings are a bug here, and give a tuple that matches no write."""
+    """Return the number that a get found, or None. Siblings would be a bug, and give a tuple that matches no write."""
     values = [int(sibling.value) for sibling in result.siblings]
     return tuple(values) if len(values) > 1 else values[0] if values else None
 
@@ -257,8 +257,11 @@ class RegisterClient:
 
 
 def _condition_holds(condition: int, expected: Value, found: Value) -> bool:
-    """True if a write with `condition` should have succeeded on the value `found`. An absent key proves nothing,
-    because it may have been deleted since the context was read."""
+    """True if a conditional write should have succeeded on the value `found`.
+
+    `IF_UNCHANGED` may rightly fail on an absent key, which may have been written and deleted since the context was
+    read.
+    """
     if condition == IF_UNCHANGED:
         return found is not None and found == expected
     return (found is None) == (condition == IF_ABSENT)

@@ -66,7 +66,7 @@ class TtlClient:
 def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list[Violation]:
     """Check that each surviving value of one key has its acknowledged TTL change, or a later one.
 
-    `final` includes collected siblings. A key is exempt after a permitted loss.
+    `final` includes collected siblings. A change is exempt if a later fault was allowed to destroy the key's data.
     """
     violations = []
     standing = {sibling.dot: sibling for sibling in final.siblings}

@@ -110,7 +110,7 @@ class RunChecker:
             for number in self._cluster.awaited_members()
             for key, stored in self._cluster.machines[number].disk.values[Space.DATA].items()
             if (record := readable_record(key, stored)) is not None
-            # A `conflicts=none` record is collected only whole, so not while it has elements.
+            # A `conflicts=none` record is collected only as a whole, so never while it has elements.
             and not (record.elements and bucket_of_storage_key(key) == BUCKET_REGISTERS)
             and any(0 < dead_since_ms(sibling) < horizon_ms for sibling in record.siblings)
         ]

@@ -200,7 +200,7 @@ class Ledger:
         return None if items is None else {name_of(item): item for item in items}
 
     def _items_from_feed(self) -> dict[str, Document]:
-        """Return the items in the feed's copy. The bucket also holds the description, receipts and the stream."""
+        """Return the items in the copy built from the feed, without the table's metadata, receipts and stream."""
         items = [json.loads(values[0]) for key, values in self._feed.values.items() if key.startswith(b"i")]
         return {name_of(item): item for item in items}
 

@@ -30,13 +30,13 @@ from quorate_testing.sim.transactions.dialogue import Table
 from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
 
 PROFILE_SHARE: Final = 0.2
-"""Share of turns that use the bucket of profiles."""
+"""Share of the clients' operations that use the bucket of profiles instead of the DynamoDB table."""
 FOLLOW_MS: Final = 300
 AUDIT_INTERVAL_MS: Final = 50
 
 
 class _StoredNames:
-    """All keys on the disks, so that no fault destroys the last copy of an item, a receipt or a stream's page."""
+    """Iterates over (bucket, key) of all records on all disks, so that no fault destroys a record's last copy."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -105,7 +105,7 @@ class TableLoad(Bursts):
 
 class TableSimulation(Phases[TableLoad]):
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
-        # Streams and cursors expire after a day.
+        # Leave out the fault that skips days, because streams and feed cursors expire after a day.
         faults = tuple(kind for kind in options.faults if kind != DAYS)
         super().__init__(seed, replace(options, faults=faults), transcript, TableLoad)
 

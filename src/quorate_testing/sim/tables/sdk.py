@@ -23,12 +23,12 @@ class FeedPage(NamedTuple):
     values: list[tuple[bytes, list[bytes]]]
     """Each key, with the values of its siblings."""
     cursor: str
-    """Where to continue. Empty if the reader's cursor is too old, so that it must start again."""
+    """The cursor of the next page. Empty if the reader's cursor was too old, so the reader must start again."""
     more: bool
 
 
 class Link(Protocol):
-    """Sends each call to any node. A call returns None if it fails or times out."""
+    """The transport of an `Sdk`. Each call goes to a random node, and returns None if it fails or times out."""
 
     async def post(self, rng: SeededRng, headers: Mapping[str, str], request: Document) -> Document | None: ...
 

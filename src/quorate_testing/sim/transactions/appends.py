@@ -68,7 +68,7 @@ class Appends:
         return self._record(history, plan, send())
 
     def _run_with_watch(self, watched: Sequence[str], plan: Plan, rng: SeededRng) -> Dialogue[None]:
-        """If `EXEC` succeeds, the reads after `WATCH` are a part of the transaction."""
+        """Run a transaction after `WATCH`. If `EXEC` succeeds, the reads in between count as part of it."""
         if not (yield from self._table.command("WATCH", *watched)).ok:
             return
         seen: list[Append | Read] = []
@@ -90,7 +90,7 @@ class Appends:
         return transaction
 
     def audit(self, table: Table) -> Dialogue[bool]:
-        """Read each key alone and then with others, and judge the whole history."""
+        """Read each key on its own and then in transactions, and check the whole history. False if a read fails."""
         began_us = table.backup_began_us
         history = self.history if began_us is None else [_history_for_backup(one, began_us) for one in self.history]
         plan = [(key, 0) for key in self.keys]

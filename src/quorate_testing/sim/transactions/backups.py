@@ -22,7 +22,7 @@ from quorate_testing.sim.cluster.cluster import Cluster, Machine
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance
 
 COPY_SPREADS_MS: Final = (5.0, 50.0, 400.0)
-"""Possible intervals between the moments at which the nodes make their copies."""
+"""Possible maximum spreads between the moments at which the nodes copy their stores."""
 DRAIN_LIMIT_MS: Final = 1_200
 Step = Callable[[int, Callable[[object], None]], None]
 
@@ -148,7 +148,7 @@ class BackupRun:
 
 
 def _can_copy(cluster: Cluster, machine: Machine) -> bool:
-    """False if the node's disk has lost or damaged records, so that its copy does not count."""
+    """True if the node can contribute to a backup: it is running and serving, and has no lost or damaged records."""
     running = machine.process is not None and machine.process.paused_until_us <= cluster.loop.now_us
     whole = not machine.votes_lost and not machine.damaged
     return running and whole and machine.ready and machine.node is not None and machine.node.view.serves

@@ -20,7 +20,7 @@ PAUSE_MS: Final = 400.0
 DELAYS_MS: Final = (2.0, 10.0, 50.0, 500.0)
 """Mean times from the arrival of a transaction to the blackout."""
 SPREADS_MS: Final = (0.0, 0.0, 5.0)
-"""Possible intervals between the moments at which the machines stop."""
+"""Possible maximum spreads between the moments at which the machines lose power."""
 LOSSES: Final = ("all", "all", "some", "none")
 """Possible shares of its unsynced writes that a disk loses."""
 POLL_INTERVAL_MS: Final = 0.2
@@ -68,7 +68,9 @@ class Blackouts:
             self._is_aiming = False
 
     def _can_cut_power(self) -> bool:
-        """False while a store is bootstrapping: a blackout on top of a lost disk needs an operator."""
+        """True if a blackout may happen now. It must not while a node recovers from a lost disk, or an operator would
+        have to step in.
+        """
         if not self._fault_context.running or self._faults.skipping or self._cluster.bootstrap():
             return False
         return all(self._cluster.has_ring_votes(number) for number in self._cluster.present_machines())

@@ -1,4 +1,4 @@
-"""Decides when the clients of a simulated cluster take their turns, and at which nodes."""
+"""Schedules the clients of a simulated cluster: when each takes its next *turn* (one operation), and at which node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from quorate_testing.sim.transactions.dialogue import Table
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
 TURNS_PER_S: Final = 16
-"""Average rate of all clients together. Turns come in bursts, so even a few transactions often conflict."""
+"""The average number of turns per second of all clients together. Bursts make even a few transactions conflict."""
 BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
 CONTENTION_THINK_MS: Final = 30.0
 CLIENT_TIMEOUT_MS: Final = 2_000
@@ -37,7 +37,7 @@ class Bursts(ABC):
         rng: SeededRng,
         contends: bool = False,
     ) -> None:
-        """`clients`: 0 lets the seed choose. With `contends`, there are no pauses between bursts."""
+        """`clients` is a count, or 0 to let the seed choose. With `contends`, there are no pauses between bursts."""
         self._contends = contends
         self._cluster = cluster
         self._trace = trace
@@ -61,7 +61,7 @@ class Bursts(ABC):
 
     @abstractmethod
     def touch(self, key: str, rng: SeededRng) -> None:
-        """Write a key without changing its value. That aborts a transaction which holds it for too long."""
+        """Write a key without changing its value, which aborts any transaction that has locked the key for too long."""
 
     def workload_data(self) -> WorkloadData:
         return WorkloadData(History(), dict, self.names(), lambda rng: rng.choice(self.names()))

@@ -14,10 +14,12 @@ from quorate_testing.sim.base.random_streams import SeededRng
 T = TypeVar("T")
 Words = Sequence[str]
 Dialogue = Generator[Sequence[Words] | float, list[Any], T]
-"""Yields a pipeline, or a pause in milliseconds, on one connection. A reply that never came is `LOST`."""
+"""A client's conversation on one connection. It yields a pipeline and receives the replies, or yields a pause in
+milliseconds. A reply that never came is `LOST`.
+"""
 
 BUCKETS: Final = ("locks", "ledger")
-"""The workload's two buckets, both with `conflicts=none`. The simulated operator changes n of the first."""
+"""The workload's two buckets, both with `conflicts=none`. The simulated operator changes the first one's n."""
 YEAR_S: Final = 365 * 86_400
 """A TTL that outlasts every run."""
 LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
@@ -32,8 +34,8 @@ end
 return replies"""
 """A Lua script that runs each argument as a command on one key, which is given by its index in KEYS."""
 PUBLISHING_SCRIPT: Final = SCRIPT.replace("return replies", "redis.call('PUBLISH', 'done', '') return replies")
-"""A script that publishes at its end, so the leader declines it. The client's node then runs it, and commits in one
-round if it can.
+"""Like `SCRIPT`, but ends with PUBLISH, which makes the group's leader decline it. The client's node then runs the
+script itself, and commits in one round if it can.
 """
 
 

@@ -7,11 +7,11 @@ from typing import Final
 APPENDS: Final = "appends"
 BANK: Final = "bank"
 PIPELINES: Final = "pipelines"
-"""If no scenario is named, the seed chooses among all of them."""
+"""`APPENDS`, `BANK` and `PIPELINES` are scenarios. If none of them is named, the seed chooses among all scenarios."""
 BACKUP: Final = "backup"
 CONVERSION: Final = "conversion"
 FORCE: Final = "force"
 CONTENTION: Final = "contention"
-"""Clients hardly pause, and coordinators fail several times a second. This runs only if it is named."""
+"""With this feature, clients hardly pause, and coordinators fail several times a second. Seeds never choose it."""
 
 FEATURES: Final = (APPENDS, BANK, PIPELINES, BACKUP, CONVERSION, FORCE, CONTENTION)

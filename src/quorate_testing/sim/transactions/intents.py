@@ -32,7 +32,7 @@ def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
 
 
 def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
-    """The keys with an intent of `coordinator`."""
+    """Return the keys that hold an intent from a transaction of `coordinator`, as `bucket:key`."""
     held = [key for key, one in _open(cluster) if one.intent and one.intent.coordinator == coordinator]
     return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
 
@@ -64,8 +64,10 @@ def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
 
 
 def progress(cluster: Cluster, coordinator: int) -> str:
-    """Return the furthest step that a transaction of `coordinator` has reached. Commit records do not name their
-    coordinator, so without intents any of them counts."""
+    """Describe how far the transactions of `coordinator` have got.
+
+    Commit records do not name their coordinator, so if it has no intents, any commit record counts as its own.
+    """
     pending = [one for _, one in _open(cluster)]
     commit_records = {mark.transaction for one in pending for mark in one.commit_records}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}

@@ -1,4 +1,4 @@
-"""Clients of the commands on several keys, and of `WATCH` on keys that expire. Each keeps an invariant."""
+"""Scenarios that test commands on several keys, and `WATCH` on keys that expire. Each checks one invariant."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LEASES_MS: Final = (20, 100, 400)
 
 
 class Tokens:
-    """Tokens move between lists, or between sets. Each is in exactly one place."""
+    """A scenario in which clients move tokens between lists, or between sets. Each token must be in exactly one key."""
 
     def __init__(self, table: Table, in_sets: bool) -> None:
         self._table = table
@@ -58,7 +58,7 @@ class Tokens:
 
 
 class Triplets:
-    """Three keys are set and deleted together, so they are always equal."""
+    """A scenario in which clients set and delete three keys together, so the keys must always be equal."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -100,7 +100,7 @@ class Triplets:
 
 
 class Leases:
-    """A client takes one of two leases only while both are free, so at most one is held. Leases expire."""
+    """A scenario with two expiring keys. A client takes one only while the other is free, so at most one exists."""
 
     def __init__(self, table: Table) -> None:
         self._table = table

@@ -29,7 +29,7 @@ class Jobs:
         self._table = table
         self._jobs: dict[str, Job] = {}
         self._incomplete: list[str] = []
-        """The jobs that a worker has taken before their data was there."""
+        """The jobs that a worker took before their data was stored."""
         self.keys = self._waiting, self._taken, self._data = [f"{bucket}:{name}" for name in ("todo", "taken", "data")]
 
     def set_up(self) -> Dialogue[bool]:

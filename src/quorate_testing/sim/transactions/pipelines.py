@@ -1,6 +1,6 @@
-"""Clients of a cluster with `as_redis`, which pipeline their commands. Each must take effect once, and in its order.
+"""Clients that pipeline commands to a cluster with `as_redis`. Each command must take effect once, and in order.
 
-A writer increments the new keys of a *chain* in one pipeline, and readers read them backwards in another. A reader that
+A writer increments a *chain* of new keys in one pipeline, and readers read them backwards in another. A reader that
 finds a key written must find the earlier keys written too, unless their increments never take effect.
 """
 

@@ -110,7 +110,7 @@ class TransactionSimulation(Phases[Load]):
         self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
 
     def _run_checks(self) -> None:
-        # The nodes must finish the interrupted transactions themselves, without any read that triggers it.
+        # In half of the runs, the nodes must finish interrupted transactions before any read prompts them to.
         if self._rng.chance(0.5):
             self._check_leftovers()
         self._audit(self.load.table)

@@ -163,7 +163,8 @@ def _graph(history: Sequence[Transaction], committed: dict[int, None], lists: di
             for writer in writers[len(elements) : len(elements) + 1] or unseen:
                 edge(reader, writer, f"read {key} without the write of")
 
-    # Linking through points in time needs two edges for each transaction, instead of one for each pair.
+    # Order transactions in real time through nodes for points in time. That needs two edges per transaction, instead of
+    # one per pair.
     ends = sorted((history[place].ended_us, place) for place in committed if history[place].outcome == OK)
     for rank, (_, place) in enumerate(ends, 1):
         edge(place, -rank, REAL_TIME)
