@@ -118,7 +118,8 @@ class _Build:
 
 
 async def _target(session: Session, key: Key) -> GetResult:
-    """Read the target key outside any transaction. The right to write is enough, since the user never sees it."""
+    """Read the target key outside any transaction. This needs only the right to write, because the user never sees the
+    result."""
     require(session.account, Need.WRITE, key[0])
     return await Session(session.database).get_before_write(key)
 
@@ -191,7 +192,7 @@ class Copy:
         return count
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
-        """Return the change that gives the target key the copied version."""
+        """Return the `Adoption` that makes the target key point to the copied tree."""
         assert self._build is not None, "it was updated"
         return self._build.adoption(seen)
 
@@ -218,6 +219,7 @@ class Copy:
         return await paged_reads.fetching(self._session.database.store, read)
 
     async def _all(self, build: _Build, builder: Builder, new: PagedMembers) -> int:
+        """Copy all members of `new` into an empty tree, and return their number."""
         step = min(_MEMBERS_PER_STEP, new.chunk_members())
         build.clear()
         for begin in range(0, len(new), step):
@@ -232,6 +234,7 @@ class Copy:
         return len(new)
 
     async def _differences(self, build: _Build, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
+        """Copy the members that differ between `old` and `new`, and return their number."""
         count, after = 0, b""
 
         def read() -> list[tuple[Row | None, Row | None]]:

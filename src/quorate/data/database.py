@@ -47,7 +47,7 @@ class Database:
         self.value_bytes_max = value_bytes_max
         self.limit_transactions(limits.TRANSACTION_KEYS_MAX_DEFAULT, limits.TRANSACTION_BYTES_MAX)
         self.taken: dict[Key, frozenset[bytes]] = {}
-        """For each key, the members that this node's pops are removing right now."""
+        """For each key, the members that this node's pops are removing right now. Other pops avoid choosing them."""
         self.locks = KeyLocks()
         self.long_steps = LongSteps(clock, scheduler)
         self.lines = Lines(store, scheduler)

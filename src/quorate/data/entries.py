@@ -198,8 +198,8 @@ def text_of(value: ElementValue) -> bytes | None:
 async def run_if_existence_matches(
     session: Session, key: Key, exists: bool | None, change: Callable[[Session], Operation[bool]]
 ) -> bool:
-    """Run `change` only if the key's existence matches `exists`, or always if that is None. Returns False if nothing
-    was written.
+    """Run `change` if the key is present (`exists` is True) or absent (False) as the client expects. None skips the
+    check. Returns False if nothing was written.
 
     This keeps an edit from recreating an expired or deleted collection without its TTL. Outside a transaction the key
     may change after the read, so `change` must check `exists` again in its write.
@@ -245,12 +245,13 @@ async def set_member(
 
 
 async def add_element(session: Session, key: Key, element: bytes, exists: bool | None) -> bool:
-    """Add an element to a HyperLogLog. `exists` and the result are as for `set_member`."""
+    """Add an element to a HyperLogLog. Returns False if the key's existence does not match `exists`."""
     return await _change_if(session, key, exists, Change(RAISE, HYPERLOGLOG, registers_of([element])))
 
 
 async def _change_if(session: Session, key: Key, exists: bool | None, change: Change) -> bool:
-    """Apply `change`, and have the key's coordinator check `exists` in the same write."""
+    """Apply `change` if the key's existence matches `exists`, which the coordinator checks in the same write. Returns
+    False if it does not match."""
     if exists is None or session.workspace is not None:
         await elements.change(session, key, [change])
         return True

@@ -26,7 +26,7 @@ REMOVED: Final = b"-"
 """The five constants above are *effects*: what a put did to its key. A put that writes elements has their type's prefix
 as its effect, and a put that removes elements has `REMOVED` followed by that prefix."""
 UNNAMED: Final = (b"unnamed",)
-"""The effects of a write that has no event."""
+"""A placeholder for the effects of a write that produces no keyspace event."""
 TRIMMED: Final = b"xtrim"
 CONSUMER_CREATED: Final = b"xgroup-createconsumer"
 """The two effects above cannot be derived from a put, so the command records them. Each is also an event's name."""
@@ -92,7 +92,7 @@ Write = tuple[Key, Sequence[bytes], Sequence[bytes]]
 
 def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
     """Return what a put has done to its key. It is empty if the put has changed nothing."""
-    # Writes to a staged epoch are not yet visible to clients.
+    # Skip refused puts, and writes to a bucket that a bulk load is still preparing, which clients cannot see yet.
     if not result.done or bucket_name(request.bucket) != request.bucket:
         return []
     if not request.changes:
@@ -145,7 +145,7 @@ def named(writes: list[Write]) -> list[tuple[Key, list[Event]]]:
             by_command.append((command, {}))
         by_command[-1][1].setdefault(key, []).extend(effects)
     for command, by_key in by_command:
-        # A flush's deletes appear only in change feeds.
+        # A flush publishes no keyspace event for each key. Its deletes appear only in change feeds.
         is_flush = bool(command) and command[0].lower().startswith(b"flush")
         keys = [(key, _names(command, effects)) for key, effects in by_key.items()]
         if len(keys) > 1:

@@ -49,8 +49,8 @@ class _FanOut:
         self.errors: list[Exception] = []
 
     def start(self, done: Callable[[None], None]) -> None:
-        """Start as many operations as the concurrency limit allows. Operations can finish immediately, so this uses a
-        loop to avoid deep recursion."""
+        """Start as many operations as the concurrency limit allows. An operation that finishes immediately calls this
+        again. That nested call returns early, to avoid deep recursion."""
         if self._is_starting:
             return
         self._is_starting = True

@@ -50,7 +50,8 @@ class ChangesPage(NamedTuple):
     read_ms: float = -inf
     """The monotonic time at which the read began."""
     incomplete: bool = False
-    """True if too few replicas have answered a partial read. A later page repeats what this one may have missed."""
+    """True if the client allowed partial results, and too few replicas answered. A later page delivers any changes that
+    this page has missed."""
 
 
 async def changes(
@@ -104,8 +105,8 @@ def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
 
 
 def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
-    """Return the first `limit` keys as (key, has expired). Keys are taken from each list in turn, so no list
-    starves."""
+    """Return the first `limit` keys as (key, has expired). Keys are taken from each member's list in turn, so that
+    every list makes progress."""
     ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
     expired: dict[bytes, bool] = {}
     for _, entry in sorted(ranked, key=lambda pair: (pair[0], pair[1].time_ms)):

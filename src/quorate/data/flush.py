@@ -2,8 +2,9 @@
 
 All `conflicts=none` buckets are emptied together, by one ring change (`metadata.bucket_epochs`). Listing the keys and
 then deleting them could remove half of a transaction that commits in between. Listing the buckets has the same flaw, so
-the ring change uses wildcards for a user's rights such as `app*`. There is a much cheaper path for a few keys, as in a
-test suite: one commit deletes them if their leader confirms that nothing was written since the listing began.
+the ring change uses wildcards for a user's rights such as `app*`. A flush of a few keys, as is typical of test suites,
+takes a much cheaper path: one commit deletes them if their leader confirms that nothing was written since the listing
+began.
 
 A large always-writable bucket is emptied by a ring change too. A small one is deleted key by key, because that change
 needs all members.
@@ -62,7 +63,7 @@ class _Scope(NamedTuple):
     buckets: list[bytes]
     """The names of the buckets to empty, and wildcards that match further ones (`metadata.bucket_epochs`)."""
     spared: list[bytes]
-    """The exceptions to the wildcards."""
+    """The buckets to keep although a wildcard matches them."""
 
 
 class Flush:
@@ -73,7 +74,7 @@ class Flush:
         self._cluster = cluster
         self._pattern = pattern
         self._named = list(cluster.buckets())
-        """The buckets with properties of their own."""
+        """The buckets that have their own settings, and so are listed in the ring."""
         self._dropped: list[bytes] = []
         rights = session.account.rights(True)
         listed = pattern.buckets(rights)
@@ -83,7 +84,8 @@ class Flush:
         self._is_listing_needed = (
             bool(self._wildcards) and ALL_BUCKETS not in self._wildcards and cluster.level() < LEVEL_0_12
         )
-        """True if the user's rights have wildcards, which a ring change cannot carry until the upgrade is finished."""
+        """True if the keys must be found by listing: the user's rights have wildcards, and the cluster's feature level
+        is too old to put those into a ring change."""
 
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
@@ -104,7 +106,7 @@ class Flush:
         if self._is_listing_needed or self._is_transactional(DEFAULTS) != is_transactional:
             named = matching(self._wildcards, self._named)
             return _Scope(list(filter(is_wanted, dict.fromkeys([*self._names, *named]))), [])
-        # Name the exceptions instead of the buckets, because a transaction may be creating another bucket.
+        # Use wildcards with exceptions, because a list of buckets could miss one that a transaction is creating.
         known = matching(self._wildcards, [*databases.BUCKETS.values(), *self._named])
         return _Scope([*filter(is_wanted, self._names), *self._wildcards], list(filterfalse(is_wanted, known)))
 

@@ -1,8 +1,8 @@
 """Matches Redis's glob patterns on bytes: `*`, `?`, `[a-z]`, `[^x]` and backslash escapes.
 
 The stars split a pattern into segments of fixed length. The first and last are compared with the ends of the text, and
-each other one takes its earliest match. There is no backtracking, so the cost is at most pattern size times text size.
-A single regular expression could take exponential time on a client's pattern.
+each segment in between is matched at its earliest position. There is no backtracking, so the cost is at most pattern
+size times text size. A single regular expression could take exponential time on a client's pattern.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ OTHER_QUERY: Final = (
 )
 _TAG_BYTES: Final = 8
 FIRST_READS: Final = 8
-"""The number of keys that are read together before their sizes are known."""
+"""How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
 
 class Query(NamedTuple):
@@ -73,8 +73,8 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
 
 
 async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult | None:
-    """Read a key that an index or a feed has listed. For an `incomplete` page, one replica is enough, and the result is
-    None if even that fails. A `conflicts=none` key always needs a majority."""
+    """Read a key that an index or a feed has listed. If the listing is already `incomplete`, an answer from one replica
+    is enough, and the result is None if even that fails. A `conflicts=none` key always needs a majority."""
     try:
         return await session.get(key, int(incomplete))
     except Failed as error:
@@ -86,7 +86,7 @@ async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult
 async def value_to_send(session: Session, key: Key, result: GetResult) -> GetResult:
     """A key's whole value, or only its context if it is a collection that is too large for one reply.
 
-    An error would end a query or a change feed at that key.
+    Raising an error instead would keep a query or change feed from ever getting past that key.
     """
     try:
         return await typed_reads.as_typed_value(session, key, result)
@@ -174,7 +174,7 @@ class Walk:
         """Hits that have been read already, but whose positions lie in `rest`. A later step returns them."""
         self._largest_bytes = self._misses = 0
         self.rest: IndexRange | None = span
-        """The part of the span that has not been covered yet, or None at its end."""
+        """The part of the index range that is still to be searched, or None once the walk has finished."""
 
     @property
     def ahead_bytes(self) -> int:
@@ -182,9 +182,9 @@ class Walk:
         return sum([size_of(hit.result) for hit in self._early_hits])
 
     async def step(self, count: int) -> list[Hit]:
-        """Cover more of the span, and return about `count` new hits or fewer, sorted.
+        """Search the next part of the index range, and return up to about `count` new hits, sorted.
 
-        A key that has moved backwards can sort before the hits of earlier steps.
+        If a key's indexed field has changed during the walk, its hit can sort before those of earlier steps.
         """
         span = self._request.span
         assert self.rest is not None, "the walk has not ended"

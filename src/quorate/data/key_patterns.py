@@ -32,7 +32,7 @@ class KeyPattern:
         self._literal = literal = literal_prefix(pattern)
         self._test = None if pattern == literal + b"*" else compile_glob(pattern)
         self._prefix_length = len(databases.PREFIXES[database or 0])
-        """The length of the database's prefix, which the pattern does not describe."""
+        """The length of the prefix that marks a name's database. Matching skips this prefix."""
         others = databases.PREFIXES[1:] if database == 0 else ()
         self._hidden = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
         self.is_everything = database is None and pattern == b"*"

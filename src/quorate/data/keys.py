@@ -84,6 +84,7 @@ def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
 def is_same_version(one: Context, other: Context) -> bool:
     """True if two reads have found the same version of a key.
 
-    The bucket's epoch counts too, since an absent key may have been written before its bucket was deleted.
+    The bucket's epoch must match too: a key that is absent in both reads may have been written in between, and then
+    deleted with its bucket.
     """
     return one.clock == other.clock and is_same_bucket_epoch(one.key_hash, other.key_hash)

@@ -30,7 +30,7 @@ class LongSteps:
 
     @property
     def is_spent(self) -> bool:
-        """True if the steps reported with `record_duration` have used up this iteration's time."""
+        """True if the steps reported to `record_duration` have used up the time budget of this event-loop iteration."""
         return self._spent_ms > _SPENT_MS_MAX
 
     def record_duration(self, duration_ms: float) -> None:

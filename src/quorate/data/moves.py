@@ -181,7 +181,7 @@ async def remove_large(
     elements: Callable[[int, int], Operation[Elements]],
     step: int,
 ) -> None:
-    """Remove a paged collection from the source, like `remove`.
+    """Remove a large collection from the source of a move, after it was copied. Anything written since stays.
 
     A single write removes it if the key is unchanged since it was `read`. Otherwise each write removes `step` members.
     """

@@ -37,7 +37,7 @@ _REMOVED_MIN: Final = 256
 
 
 class TooLargeForOneValue(CallerError):
-    """A collection must be read in parts."""
+    """Raised if a collection is too large to return as one value, and must be read in parts."""
 
 
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
@@ -106,7 +106,8 @@ async def if_one_write(
     read: Callable[[int, int], Sequence[T]],
     size_of: Callable[[Sequence[T]], int],
 ) -> list[T] | None:
-    """Read `spans` like `in_parts`, but return None if their members are too many or too large for one write."""
+    """Read the members at the positions in `spans`, `step` at a time. Returns None if they are too many or too large
+    for one write."""
     if sum(map(len, spans)) > ELEMENTS_MAX:
         return None
     found: list[T] = []

@@ -11,7 +11,7 @@ _BUCKET_BYTES_SHOWN = 128
 
 
 class Need(Enum):
-    """The right that a call needs. `api.resp.rights` and `api.http.routes` list them."""
+    """The right that a call needs. `api.resp.rights` and `api.http.routes` assign one to each command and route."""
 
     NOTHING = auto()
     """Any user may make the call."""

@@ -95,8 +95,8 @@ class Session:
         """False if this session publishes no keyspace events, because other sessions have recorded its writes."""
         self.store: KeyStore = database.store
         self.workspace: Workspace | None = None
-        """Inside a transaction, the workspace with its copies of the keys. It then also serves as `store`. None
-        outside."""
+        """The transaction's private copies of its keys, or None outside a transaction. If set, it also serves as
+        `store`."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
         self.script_is_late: Callable[[], bool] = _NEVER
@@ -106,18 +106,21 @@ class Session:
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
         self.keeps_resolving: Callable[[], bool] = _NEVER
-        """While this returns True, a transaction keeps trying beyond `resolve_ms`, without the locks of its keys."""
+        """While this returns True, a transaction keeps asking for its commit's outcome even after `resolve_ms`. It
+        releases its key locks first."""
         self.has_left: Callable[[], bool] = _NEVER
         """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
         self.commit_record_suffices = False
-        """True if a commit of several keys needs no completion record, because its commit record lasts long enough."""
+        """True if a multi-key commit need not store its reply for retries, because the transaction's commit record
+        shows the outcome for long enough."""
         self.locked_source: tuple[Key, VersionVector] | None = None
         """For a move: the source key, and its version when it was locked. A read of that key must be at least as
         recent."""
         self.lock_token = 0
         """The token of the lock that this session's writes require, or 0."""
         self.moved: tuple[Key, MovedCopy] | None = None
-        """The target key of a move and its copy, if other regions must store that copy first."""
+        """The target key of a move such as RENAME, and the value copied to it. Set only if other regions must store
+        that value before the source is removed."""
         self.read_before_write: GetResult | None = None
         """The result of the latest `get_before_write`. A pop takes the key's TTL from it."""
         self.pushed: dict[Key, None] = {}
@@ -192,7 +195,7 @@ class Session:
         return cast(Self, session)
 
     def twin(self) -> Session:
-        """For `fork`: a new session of the same class, with this one's values in the attributes of the subclass."""
+        """Create a new session of the same class, for `fork`. A subclass overrides this to copy its own attributes."""
         return Session(self.database)
 
     # Methods for operations.
@@ -281,7 +284,8 @@ class Session:
             await self._note_put(request, result)
         elif self.workspace is not None:  # A client may begin to track the key before the commit.
             self.note((request.bucket, request.key), events.UNNAMED)
-        # Let blocked clients pop, except after a conditional put: that commits a transaction, and still holds locks.
+        # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
+        # still holds its locks.
         if request.changes and not request.condition and self._feeds_waiters(request):
             self.pushed[request.bucket, request.key] = None
             if self.workspace is None:
@@ -306,15 +310,16 @@ class Session:
         return is_awaited and any(map(adds_data, request.changes))
 
     async def await_waiters(self) -> None:
-        """Wait briefly for blocked clients to pop from the `pushed` keys. Redis serves them before the next command
-        too."""
+        """Wait briefly for blocked clients to pop from the `pushed` keys. This mimics Redis, which serves blocked
+        clients before it runs the next command."""
         keys = list(self.pushed)
         self.pushed.clear()
         if not 0 < self.left_ms() < 2 * PUSH_WAIT_MS:
             await self.database.store.transactions().await_waiters(keys)
 
     def _require_support(self, request: PutRequest) -> None:
-        """Check that the bucket allows these changes. Copies and imports pass here too."""
+        """Raise if the put writes a stream or field TTLs to a bucket that does not support them. The check is here so
+        that it also covers copies and imports."""
         if writes_stream(request.changes):
             require_streams(self.database.store, [(request.bucket, request.key)])
         elif sets_field_ttls(request.changes):

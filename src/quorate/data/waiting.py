@@ -18,7 +18,8 @@ from quorate.values.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 _UNDECIDED_MS: Final = 20
-"""The delay before another attempt, if a wake-up found no new version. The replica may hold a still undecided write."""
+"""The delay before another attempt to pop, if a wake-up found no new version. The write that caused the wake-up may not
+be committed yet."""
 _TIMER_STEP_MS: Final = 10_000
 
 
@@ -46,8 +47,8 @@ class Timer:
 
 class Waiter(Protocol):
     since_ms: int
-    """The Unix time at which the client began to wait. It is 0 for a client that only reads, and so takes nothing
-    away."""
+    """The Unix time at which the client began to wait. It is 0 for a client that only reads, which need not wait for
+    its turn."""
 
     def serve(self, line: Line) -> None:
         """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
@@ -62,8 +63,8 @@ class Lines:
         self.open: dict[tuple[Key, Hashable], Line] = {}
 
     def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
-        """Add `waiter` to the line of clients that want the same thing from `key`. It found nothing in version
-        `seen`."""
+        """Add `waiter` to the line of clients that want the same thing from `key`. `seen` is the version of the key in
+        which the waiter found nothing."""
         line = self.open.get((key, wanted))
         if line is None:
             line = self.open[key, wanted] = Line(self, key, wanted, seen)
@@ -112,7 +113,7 @@ class Line:
             self._wait()
 
     def on_left(self) -> None:
-        """Report that the client has left the line. There may be something for the next one."""
+        """Report that the client being served has left the line, so that the next client gets its turn."""
         self._is_serving = False
         self._wait()
 

@@ -18,12 +18,14 @@ Four cases need more care:
 
 - A delete's tombstone could beat a concurrent value in the new mode. So its timestamp is set to just after the writes
   that its context covers. The actual time of the delete goes into `expiry_ms`, and the grace period counts from it.
-- A retried put can leave one sibling for each attempt. All stay, with the TTL that readers see, because one attempt's
-  follow-up write (`values.plain.second_round`) may remove the others. If a late attempt would beat the latest value,
-  that value's timestamp is raised. During the plan, a follow-up write therefore always creates a new version.
+- A retried put can leave one sibling for each attempt. All of these siblings stay, with the TTL that readers see,
+  because one attempt's follow-up write (`values.plain.second_round`) may remove the others. If a late attempt would
+  beat the latest value, that value's timestamp is raised. During the plan, a follow-up write therefore always creates a
+  new version.
 - A record can hold *strings* (plain values, as siblings) and *elements* (of a collection or counter), which share one
-  TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So the string beats
-  a tombstone. If it loses to another string, the walk (or a restore from a backup) removes those elements.
+  TTL. Elements that have expired through a string's TTL would reappear if that string were dropped. So that string is
+  made to win over a tombstone. If it loses to another string, the walk (or a restore from a backup) removes those
+  elements.
 - A concurrent string can also extend the TTL of elements. That TTL is then copied into their `Expiry` entries and the
   latest string. This needs no new version, since of two copies of an entry, the one with the longer TTL wins a merge.
   To shorten an entry's TTL, its timestamp is raised by one.
@@ -117,6 +119,7 @@ def _with_one_ttl(record: Record, now_ms: int) -> Record:
 
 
 def _ends_before(expiry_ms: int, found: KeyEpoch) -> bool:
+    """True if `expiry_ms` (0: never) is earlier than the key's current expiry in `found`."""
     return expiry_ms > 0 and not 0 < found.expiry_ms <= expiry_ms
 
 

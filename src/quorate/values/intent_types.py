@@ -1,5 +1,5 @@
-"""What transactions store in `conflicts=none` records and send with puts. `values.transactions.protocol` explains the
-terms."""
+"""The structs that transactions store in `conflicts=none` records and attach to puts. `values.transactions.protocol`
+explains how they are used."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ KeyName = tuple[Bucket, Key]
 
 
 class Intent(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Reserves a key for a transaction, and holds the pending write. The key `primary` records whether the transaction
-    commits."""
+    """Reserves a key for a transaction, and holds the pending write. `primary` names the key whose record shows whether
+    the transaction has committed."""
 
     transaction: Hash
     coordinator: Number
@@ -55,19 +55,20 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0
-    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction. In a
-    `COMMIT_ALL`, 0 or the position at which the group's log must still end (`Transactions.delete_at`)."""
+    """The transaction's id, with two exceptions. A `RESERVE` puts the number of the member that runs the transaction
+    here. A `COMMIT_ALL` puts 0, or the position at which the group's log must still end (`Transactions.delete_at`)."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
-    """In a `COMMIT`, the other written keys, for the `CommitRecord`. In a `GUARD`, the primary key."""
+    """A `COMMIT` lists the transaction's other written keys here, for its `CommitRecord`. A `GUARD` lists the primary
+    key."""
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """In a `RESERVE`, how long the lock lasts. In an `APPLY`, nonzero if the sender will request the disk sync
-    later. In a `RUN_BATCH`, nonzero if its pop may wait for elements."""
+    """How long the lock of a `RESERVE` lasts. Two other steps use it as a flag: it is nonzero if the sender of an
+    `APPLY` will request the disk sync later, or if a `RUN_BATCH` holds a blocking pop."""
     puts: Body = b""
-    """In a `COMMIT_ALL`, the encoded puts of the other keys. In a `RUN` or `RUN_BATCH`, the programs."""
+    """The encoded puts of the other keys of a `COMMIT_ALL`, or the encoded transactions of a `RUN` or `RUN_BATCH`."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

@@ -17,7 +17,7 @@ from quorate.values.plain.conditional_writes import is_conditional
 
 
 def needs_lease(changes: tuple[Change, ...]) -> bool:
-    """True if these changes edit the old value, take all or part of it, have a condition, or set its TTL."""
+    """True if these changes edit the old value, remove all or part of it, have a condition, or set its TTL."""
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
         return True

@@ -1,4 +1,4 @@
-"""The put request of a full node: the paper's fields, and those for TTLs, retries, collections and transactions.
+"""The put request: the Dynamo paper's fields, plus fields for TTLs, retries, collections and transactions.
 
 Buckets with `conflicts=none` order their writes by consensus. A *pop* removes and returns an element, as LPOP does.
 """
@@ -24,7 +24,7 @@ from quorate.values.intent_types import Step
 AGE_MAX_MS: Final = 1 << 40
 AGE_UNKNOWN: Final = -1
 FIRST_ATTEMPT: Final = -2
-"""A special `age_ms` for a first attempt that is nevertheless flagged `repeated`, because its retries may follow much
+"""The `age_ms` that marks a first attempt. Such an attempt is flagged `repeated` if its retries may follow much
 later."""
 
 

@@ -39,7 +39,7 @@ _LEASES_MAX: Final = 2_500
 _BUCKET_ATTEMPTS: Final = 20
 _BUCKET_PAUSE_MS: Final = 200
 _COPY_MS: Final = 2_000
-"""How long DeleteTable copies a table's streams before it replies, and leaves the rest to `upkeep`."""
+"""The longest time that DeleteTable spends archiving a table's streams. The background task `upkeep` does the rest."""
 
 
 class _Lease(NamedTuple):
@@ -55,7 +55,7 @@ class Catalog:
         self.node = node
         self._leases: dict[str, _Lease] = {}
         self._buckets: tuple[int, list[bytes]] = (-1, [])
-        """A ring version, and the result of `buckets` for that version."""
+        """The cached result of `buckets`, with the ring version for which it is valid."""
         self.in_doubt: deque[tuple[Table, Item]] = deque()
         """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
         self.stream_search = StreamSearch()
@@ -75,8 +75,8 @@ class Catalog:
 
     def current_until_ms(self, table: Table) -> float:
         """Return the monotonic time until which `table.stream` is certain to be current. Before that time, no request
-        to enable another stream can have completed. The time is in the past if the table was deleted, or if this node
-        already knows of another stream."""
+        to enable a different stream can have completed. The time is in the past if the table was deleted, or if this
+        node already knows of another stream."""
         lease = self._leases.get(table.name)
         if lease is None or lease.epoch != self.node.bucket_epoch(table.bucket):
             return -inf

@@ -98,14 +98,16 @@ def _is_repeatable(action: Action) -> bool:
 async def update_once(
     session: Session, catalog: Catalog, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]
 ) -> Reply:
-    """Apply the update, or return the reply of an earlier attempt that has. `reply_of` may run several times."""
+    """Apply the update and return its reply. If an earlier attempt has applied it, return that attempt's reply.
+    `reply_of` may run several times."""
     guard, attempt.has_completion = _Guard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
     return checked(guard.outcome)
 
 
 class _Guard:
-    """A `writes.Guard` that looks for the request's completion record, and stores it."""
+    """Keeps an update from running twice: it looks for the request's completion record before the write, and stores one
+    with the write. It implements `writes.Guard`."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
         bucket, item_key = write.key
@@ -157,7 +159,7 @@ def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
 
 
 class _TokenUse(msgspec.Struct, array_like=True):
-    """Records that a token was used. For a request without an id, only the digest is stored, for ten minutes."""
+    """Records that a token was used. A request without an id stores only its digest instead, for ten minutes."""
 
     digest: str
     request_id: str

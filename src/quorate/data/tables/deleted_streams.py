@@ -38,7 +38,7 @@ _NUMBERS: Final = msgspec.json.Decoder(int)
 
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
-    """Return the key under which the copy of a shard's head is stored."""
+    """Return the key for the archived copy of a shard's head, the page with its latest records."""
     return BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
 
 
@@ -104,7 +104,8 @@ async def find(session: Session, table_name: str, created_ms: int) -> Table | No
 
 
 async def list_streams(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
-    """Like `find`, for the first `count` streams after a (table name, creation time) that the user may read.
+    """List up to `count` archived streams that the user may read, each as a table description with that one stream.
+    `after` is the (table name, creation time) at which to continue.
 
     If `table_name` is not empty, only the streams of tables with that name are listed.
     """

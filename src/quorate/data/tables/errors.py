@@ -10,7 +10,8 @@ INVALID_PARAMETER: Final = "One or more parameter values were invalid: "
 
 
 class TableError(CallerError):
-    """A request was refused, and has written nothing. `kind` is the error's type, and `fields` join the reply."""
+    """A request was refused, and has written nothing. `kind` is the error's type, and `fields` are added to the
+    reply."""
 
     def __init__(self, kind: str, message: str, **fields: Any) -> None:
         super().__init__(message)

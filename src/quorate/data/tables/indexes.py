@@ -35,7 +35,8 @@ def _declaration(index: Index) -> declarations.Index:
 
 
 async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
-    """Declare exactly the table's indexes to the replicas. If that fails, `upkeep` tries again."""
+    """Create and drop the replicas' indexes so that they match the table's description. If that fails, `upkeep` tries
+    again."""
     wanted = [_declaration(index) for index in (table.indexes if table else ())]
     if table is not None and table.ttl_attribute and node.level() >= LEVEL_0_12:  # Older nodes would drop the index.
         wanted.append(_ttl_declaration(table))

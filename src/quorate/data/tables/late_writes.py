@@ -33,9 +33,11 @@ from quorate.values.elements.changes import IF_ABSENT
 from quorate.values.requests import PutRequest
 
 IN_DOUBT_MAX: Final = 10_000
-"""The most in-doubt writes that a node remembers. Further ones get their records only if their clients retry."""
+"""The most writes with an unknown outcome that a node remembers. Further writes get their stream records only if their
+clients retry."""
 _SEARCHES_MAX: Final = 4
-"""The most searches of a shard before the transaction starts. Each covers the pages filled during the previous one."""
+"""How often a stream shard is searched for an item's latest record before the transaction starts. Each search covers
+the pages that writers filled during the previous search."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "unknown",
     "an earlier attempt may be missing from the table's new stream, because a node that runs an older release wrote "
@@ -71,7 +73,7 @@ async def _resolve(session: Session, catalog: Catalog, table: Table, key: Item) 
 async def record_if_missed(
     session: Session, catalog: Catalog, used: Table, item: Item, change: tuple[Item | None, Item | None] | None = None
 ) -> None:
-    """Add a record for an item that was written under the description `used`, if a stream has been enabled since."""
+    """Add a stream record for `item` if a stream was enabled after its writer read the table description `used`."""
     table = await _current_table(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
         await _record(session, catalog, table, item, change)

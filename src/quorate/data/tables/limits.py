@@ -39,7 +39,7 @@ EXPIRED_MS_MAX: Final = 5 * 365 * 86_400_000
 """An item whose TTL attribute is further in the past is kept, because the number is probably not a Unix time."""
 
 PARENTHESES_MAX: Final = 200
-"""The nesting depth of an expression. It keeps the parser within Python's recursion limit."""
+"""The maximum nesting depth of an expression. It keeps the parser within Python's recursion limit."""
 DESCRIPTION_LEASE_MS: Final = 1_000
 """How long a node uses a table's description before it reads it again."""
 SETTLING_MS: Final = 2 * DESCRIPTION_LEASE_MS
@@ -64,7 +64,7 @@ PAGE_DECODED_BYTES_MAX: Final = 32 * MIB
 BATCH_JSON_BYTES_MAX: Final = 48 * MIB
 """The limit on the JSON in a batch's reply. Lists of small values take several times their item size as JSON."""
 ITEM_BYTES_PER_PAGE_BYTE: Final = 16
-"""An index page also ends when the full items behind it take this many times the size limit of a page."""
+"""A page of an index query also ends when its items, before projection, exceed this multiple of `PAGE_BYTES_MAX`."""
 STREAM_PAGE_BYTES: Final = 16 * KIB
 STREAM_HASHES_BYTES_MAX: Final = 32 * MIB
 """The memory that a node spends on remembering which items each page of a stream has (`stream_search`)."""

@@ -17,7 +17,7 @@ from quorate.data.tables.values import Item, Value, comparable
 PARTITION_KEYS_MAX: Final = 50
 """DynamoDB's limit on the partition keys that one `SELECT` names."""
 _LISTED_KEYS_MAX: Final = 500
-"""The most sort keys that get a query each. With more, the statement reads the range from the lowest to the highest."""
+"""The most sort keys that a statement looks up one by one. With more, it reads the whole range that they span."""
 _WRONG_TYPE: Final = "Key attribute's data type should match its data type in table's schema"
 
 
@@ -134,7 +134,8 @@ def directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str,
 def _sort_conditions(
     schema: KeySchema, where: Node | None
 ) -> tuple[dict[str, KeyCondition], list[dict[str, KeyCondition]]]:
-    """The equalities on the first attributes of the sort key, and each bound on the next attribute."""
+    """Return the clause's equality conditions on the leading sort key attributes, and up to two range conditions on the
+    next attribute."""
     conditions = [_as_key_condition(part) for part in _conjuncts(where)]
     fixed: dict[str, KeyCondition] = {}
     for name, kind in schema.sort:
@@ -177,7 +178,7 @@ def _conjuncts(node: Node | None) -> Iterator[Call]:
 
 
 def _as_key_condition(call: Call) -> tuple[str, KeyCondition]:
-    """Return the attribute that a condition restricts, and the restriction. The name is "" if it is no key
+    """Return the attribute that a condition restricts, and the restriction. The name is "" if `call` is not a valid key
     condition."""
     try:
         return key_condition(call)

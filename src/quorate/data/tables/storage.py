@@ -134,7 +134,8 @@ def privileged_session(session: Session) -> Session:
 
 
 async def transact(session: Session, keys: Sequence[Key], body: Callable[[Session], Operation[T]]) -> T:
-    """Like `atomically`, but a `TableError` that the body raises before its first write reaches the caller intact."""
+    """Run `body` as a transaction. Unlike `atomically`, this passes a `TableError` on to the caller unchanged. The body
+    may raise one only before its first write."""
 
     async def guarded(inside: Session) -> T | TableError:
         try:

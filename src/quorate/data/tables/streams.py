@@ -1,4 +1,4 @@
-"""A table's stream, which has every change once, and in order for each item.
+"""A table's stream, which records every change exactly once, and keeps each item's changes in order.
 
 A change and its record commit in one transaction, so neither exists without the other. Each shard has a *head* key,
 which holds its latest records. A full head becomes a numbered page, which expires after 24 hours. A record's position
@@ -116,7 +116,8 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     workspace = inside.workspace
     assert workspace is not None, "the caller runs a transaction"
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
-        # The batch will rerun with these page keys. Its later transactions may fill more pages, so fetch twice as many.
+        # The batch of transactions will run again once these page keys are read. Its later transactions may fill more
+        # pages, so request twice as many keys.
         filled = page.number - (decoded(workspace.reads[head], _PAGES) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:

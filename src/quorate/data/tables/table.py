@@ -30,7 +30,7 @@ from quorate.values.intent_types import KeyName
 
 DESCRIPTION_KEY: Final = b"table"
 CREATING_UNTIL: Final = "CreatingUntilMs"
-"""A key in the settings of an index that was added to a table: the Unix time from which all nodes know the index.
+"""The name of the setting that marks a newly added index. Its value is the Unix time by which all nodes know the index.
 
 `upkeep` removes it when all replicas have built the index.
 """
@@ -40,7 +40,7 @@ KEY_MISMATCH: Final = "The provided key element does not match the schema"
 _NOT_VALID: Final = "One or more parameter values are not valid. "
 _NAME_HASH_LENGTH: Final = 20
 _SHORT_KEY: Final = limits.SORT_KEY_BYTES_MAX // 4
-"""A string of up to this length is within the size limit of any key, whatever its characters."""
+"""A string of up to this many characters fits into any key, even at four bytes per character."""
 
 
 def bucket_of(name: str) -> bytes:
@@ -76,7 +76,7 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     """`ALL`, `KEYS_ONLY` or `INCLUDE`."""
     included: tuple[str, ...] = ()
     settings: dict[str, Any] = {}
-    """Parameters that are only stored and reported, like `Table.settings`."""
+    """Parameters that have no effect, and are stored only so that clients can read them back."""
 
 
 class Stream(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -198,7 +198,8 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
 
 
 def _has_valid_index_key(item: Item, attribute: Attribute, schema: KeySchema) -> bool:
-    """True if the item has a valid value for this key of an index. Items that are older than the index may not."""
+    """True if the item has a valid value for this key of an index. An item written before the index was created may
+    have an invalid value."""
     text = item.get(attribute.name, {}).get(attribute.kind, "")
     if len(text) <= _SHORT_KEY:
         return bool(text)

@@ -33,21 +33,22 @@ from quorate.data.tables.values import Item, item_size
 from quorate.interface.store import Store
 
 _REST_FACTOR: Final = 9
-"""After each step, a pass pauses for this many times the step's duration, multiplied by the number of active passes."""
+"""Throttles table scans: the pause after a step is the step's duration, times this factor, times the number of scans in
+progress."""
 _SHARED_REST_MS_MAX: Final = 500
-"""The longest pause after the last step of a pass. It is capped because it delays the work on all other tables."""
+"""The longest pause at the end of a table scan. It is capped because it delays the work on all other tables."""
 _INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
 _ABSENT_MS_PER_BUCKET: Final = 50
-"""A bucket whose table is gone is rechecked after this time multiplied by the number of buckets, or `_INTERVAL_MS` if
-that is longer."""
+"""The interval for rechecking the bucket of a deleted table grows by this much for each bucket that the node
+maintains."""
 _ABSENT_INTERVAL_MS_MAX: Final = 60_000
 _COPY_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
 
 
 class _TablePass(NamedTuple):
-    """A pass over the items of a table that is in progress."""
+    """An unfinished scan of a table's items."""
 
     table: Table
     source: reads.Listing | indexes.ListedItems

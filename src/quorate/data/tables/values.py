@@ -38,7 +38,7 @@ _EMPTY_SETS: Final = {
     "BS": "Binary sets should not be empty",
 }
 _SHORT_NAME: Final = ATTRIBUTE_NAME_BYTES_MAX // 4
-"""An attribute name of up to this length is within the size limit, whatever its characters."""
+"""An attribute name of up to this many characters is within the size limit, even at four bytes per character."""
 _ONE_TYPE: Final = "must contain exactly one of the supported datatypes"
 SEVERAL_TYPES: Final = f"Supplied AttributeValue has more than one datatypes set, {_ONE_TYPE}"
 
@@ -110,8 +110,8 @@ def canonical_value(given: Any, depth: int = 1) -> Value:
 
 
 def checked_in_steps(given: Any, bytes_max: int) -> Divided[CheckedValue]:
-    """Like `canonical_value`, in steps, for a large value. It changes the lists and maps of `given` in place, and
-    raises as soon as the size exceeds `bytes_max`."""
+    """Validate a large value in steps, and return its canonical form. It changes the lists and maps of `given` in
+    place, and raises as soon as the size exceeds `bytes_max`."""
     value, size = yield from _in_steps(given, 1, bytes_max)
     result = CheckedValue(value)
     result.size = size

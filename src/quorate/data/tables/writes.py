@@ -85,7 +85,7 @@ class Guard(Protocol):
         """True if the writes must not be applied, usually because an earlier attempt has applied them."""
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        """Store, in the same transaction, that the writes are applied."""
+        """Record that the writes were applied, as part of the same transaction."""
 
 
 class Cancelled(TableError):
@@ -131,7 +131,8 @@ async def write_one(session: Session, catalog: Catalog, write: Write, needs_old:
 
 
 async def write_guarded(session: Session, catalog: Catalog, write: Write, guard: Guard | None) -> list[Written] | None:
-    """Like `write_all` for one item, but it raises the item's own error instead of `Cancelled`."""
+    """Apply one write as a transaction, or return None if `guard` stops it. Raises the item's own error instead of
+    `Cancelled`."""
     try:
         return await write_all(session, catalog, [write], guard)
     except Cancelled as cancelled:
@@ -186,7 +187,8 @@ class _Transaction:
         """The keys of the large items whose memory has been reserved."""
 
     async def run(self, session: Session) -> list[Written] | None:
-        # Transactions that declare the same keys share a commit. So if there is a stream, declare only its shard heads.
+        # Transactions that declare the same keys share a commit. So if there is a stream, declare only the stream's
+        # keys, which writers of different items have in common.
         heads = sorted({head for head in self._heads if head is not None})
         try:
             results = await transact(session, heads or self._keys, self._body)

@@ -1,6 +1,7 @@
-"""The leader's end of a transaction that runs at the leader of its keys' group (`node.consistent.groups.programs`).
+"""Runs a transaction directly at the leader of its keys' replica group (`node.consistent.groups.programs`).
 
-`run_program` runs the operations on a workspace that changes the leader's records directly. `outbox` is the other end.
+`run_program` runs the operations on a workspace that changes the leader's records directly. `outbox` sends transactions
+here.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class _Savepoint:
 
 
 class LeaderWorkspace(Workspace):
-    """A workspace without drafts: each put changes the record that the leader will replicate."""
+    """A workspace that keeps no private copies: each put directly changes the record that the leader will replicate."""
 
     at_leader = True
 

@@ -89,7 +89,8 @@ class Attempts:
         return True
 
     async def lock_first(self, keys: Sequence[Key], among: int) -> bool:
-        """Lock these keys before reading the others, which an older transaction could change while this one waits.
+        """Lock `keys` before any other key is read. Reads made earlier could become outdated during the wait for the
+        locks.
 
         Returns True if it had to wait for a large transaction.
         """
@@ -108,7 +109,7 @@ class Attempts:
         await self._session.pause(delay_ms)
 
     def only_speculates(self, among: int) -> bool:
-        """True if `read` would lock no key and try a speculative read first, which needs no wait."""
+        """True if a transaction on `among` keys takes no locks, and first tries to read this node's local copies."""
         return self._may_speculate and not self._ticket and self._is_thrifty(among)
 
     @property
@@ -121,7 +122,7 @@ class Attempts:
         return bool(self._ticket)
 
     def read_immediately(self, key: Key, among: int, is_contended: bool) -> GetResult | None:
-        """Return what `read` would, or None if that needs a lock or a wait."""
+        """Read this node's local copy of the key. Returns None if the read would need a lock or a wait."""
         may_read = self._may_speculate and self._is_thrifty(among) and not (self._ticket and is_contended)
         return self.read_speculatively(key) if may_read else None
 
@@ -131,6 +132,7 @@ class Attempts:
         return found
 
     def _is_thrifty(self, among: int) -> bool:
+        """True if the transaction may lock only its contended keys: it is small, and has lost few races."""
         return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX and not self.is_firm
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
@@ -193,7 +195,8 @@ class Attempts:
         try:
             result = await self._write(writes, workspace.versions())
         except Failed as failed:
-            # The bucket has become always writable. Match the message, because Quorate 0.10 uses the same prefix.
+            # The bucket has become always writable. Recognise this by the message's prefix, which also works with nodes
+            # that run Quorate 0.10.
             if failed.failure.message.startswith("conditions need a conflicts=none bucket"):
                 raise Failed(CHANGED_KIND) from failed
             raise
@@ -246,7 +249,7 @@ class Attempts:
 
     async def _commit_labelled(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
         if not all(write.condition for write in writes):
-            return await self._commit(writes, reads)  # A completion record would lack the outcomes of the other writes.
+            return await self._commit(writes, reads)  # A stored reply would lack the outcomes of the other writes.
         primary = primary_of(writes)
         labelled, close = self._transactions.label(primary)
         assert labelled.delivery is not None, "it has a label"
@@ -257,7 +260,7 @@ class Attempts:
         return result if isinstance(result, CommitResult) else CommitResult(result.done)
 
     async def _resolved(self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]) -> T | PutResult:
-        """Await `commit`. If its outcome is unknown, look for its completion record for up to `resolve_ms`."""
+        """Await `commit`. If its outcome is unknown, ask the replicas for its stored reply, for up to `resolve_ms`."""
         session, clock = self._session, self._database.clock
         sent_ms = clock.monotonic_ms()
         result: T | PutResult | Failure | None = await session.fork().outcome(commit)

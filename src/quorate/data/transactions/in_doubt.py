@@ -24,7 +24,7 @@ _ASK_AFTER_MS_MAX: Final = 1_000
 
 
 class InDoubtCommit:
-    """A labelled commit with an unknown outcome. Its completion record stays until `close` is called."""
+    """A commit whose outcome is unknown. Replicas keep its stored reply, if any, until `close` is called."""
 
     def __init__(
         self, database: Database, labelled: PutRequest, sent_ms: float, close: Callable[[], None], failure: Failure

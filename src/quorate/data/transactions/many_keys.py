@@ -40,9 +40,9 @@ _ABSENT_PRIMARY: Final = -1
 """Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a
 WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its keys."""
 _CHECKS_MAX: Final = 3
-"""How many times a large read checks its keys for changes."""
+"""How many times a read of very many keys reads them again to check for concurrent changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
-"""After this time, a large DEL that loses a race goes key by key."""
+"""If a DEL of very many keys still loses a race after this time, it deletes them one by one instead."""
 _LARGE_RETRY_MS: Final = 200
 """How long a large write observes its keys to find those that others are writing. Also its longest backoff."""
 
@@ -150,7 +150,7 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
             found = await attempts.read(key, len(keys))
             return found.context, found.found
 
-        # Only the primary needs a version. After a lost race, reading the other keys locks them.
+        # Only the first key (the primary) needs a version. After a lost race, read the others too, to lock them.
         wanted = keys if attempts.lost_races and not _is_large(keys) else keys[:1]
         context, existed = (await for_each(inner, wanted, version))[0]
         if not existed and writes[0].changes == DELETE and not _is_large(keys):

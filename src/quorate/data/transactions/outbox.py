@@ -1,10 +1,10 @@
 """Sends *programs*, whole commands and transactions, to the leaders of their keys (`node.consistent.groups.batches`).
 
-The programs of one iteration of the event loop travel together, in one batch for each group. Whatever a leader declines
-goes through `runner`.
+The programs of one iteration of the event loop travel together, in one batch for each group. A program that the leader
+declines runs on this node instead (`runner`).
 
 A `Sequence` keeps the order of one connection's commands. It sends its next programs only when all commands before them
-have ended, also those that were declined or have an unknown outcome. So no takeover can reorder them.
+have ended, including those that were declined or have an unknown outcome. So a change of leader cannot reorder them.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Submission:
     """A program that waits for its result. If it has no `keys`, it only waits for its turn, and is then declined."""
 
     def __init__(self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: Resume) -> None:
-        """`session` decides how long to investigate an unknown outcome. Without one, the limit is `ISOLATED_MS_MAX`."""
+        """`session` decides how long to keep asking about an unknown outcome. Without a session, the limit is
+        `ISOLATED_MS_MAX`."""
         self.session = session
         self.keys = keys
         self.program = program
@@ -97,7 +98,8 @@ class Sequence:
         self._go_on()
 
     def set_paused(self, is_paused: bool) -> None:
-        """Pause or resume sending. A client that does not read its replies is paused, or they would fill the memory."""
+        """Pause or resume sending. A client that does not read its replies is paused, so that they cannot fill the
+        memory."""
         self._is_paused, self.advanced_ms = is_paused, self.outbox.clock.monotonic_ms()
         self._go_on()
 
@@ -135,8 +137,8 @@ class Outbox:
         """The sequences whose next programs may be sent."""
         self._is_due = False
         self._free_slots = list(range(limits.BATCHES_MAX))
-        """The slots that no unanswered batch uses. Each has its own batch key, so reusing the lowest keeps those
-        few."""
+        """A heap of the slot numbers that no unanswered batch uses. Each slot stores its replies in a separate key, so
+        the lowest slot is reused first, to create few keys."""
 
     def add(self, sequence: Sequence) -> None:
         """Send the next programs of `sequence` at the end of this iteration."""
@@ -233,7 +235,8 @@ class Outbox:
         age_ms, is_wanted = self.clock.monotonic_ms() - sent_ms, False
         for part in list(batch.parts):
             sequence, taken = part
-            # Do not short-circuit: this call also makes a pop reply to its client, if it is to continue alone.
+            # Call `keeps_resolving` on every submission, because it has a side effect: a pop may reply to its client,
+            # and continue in the background.
             if True in [one.keeps_resolving(age_ms) for one in taken]:
                 is_wanted = True
             elif taken[0].resume is not None:

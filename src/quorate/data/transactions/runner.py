@@ -34,13 +34,14 @@ _READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
 _FREE_RUNS_MAX: Final = 12
-"""This many runs that only discover more keys, or more pages, do not count as attempts."""
+"""How many times a transaction may rerun to load more keys or pages before such reruns count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
-"""A large script locks only its declared keys, which usually guard the rest, until it has lost this many races. A
-long-running script gets only three attempts, so it locks all its keys one race earlier."""
+"""A script with many undeclared keys locks only its declared keys, which is usually enough, until it has lost this many
+races. A long-running script gets only three attempts, so it locks all its keys one race earlier."""
 _GET_REPEATS_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
-"""The most keys in a batch that combines transactions on different keys. It keeps speculative reads possible."""
+"""The most keys in a batch that combines transactions on different keys. It is low enough that the batch can still
+start from this node's local copies."""
 
 
 class WatchedKeyChanged(Exception):
@@ -136,7 +137,7 @@ class _Batch:
         self._attempts: Attempts
         self._outcomes: list[Any] = []
         self._after_commit: Sequence[Callable[[], object]] = ()
-        """The outcomes and the deferred effects of the latest attempt to commit."""
+        """The callbacks to run if the latest attempt commits."""
         self._held_bytes = 0
         self._ran_ms = 0.0
         """How long the latest run of the bodies has taken."""
@@ -422,9 +423,10 @@ class _Batch:
             self._database.locks.release(self._locked[: limits.ISOLATED_KEYS_MAX])
 
     def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
-        """Keep asking about an in-doubt commit, without the local lock, for the transactions that need its outcome.
+        """Keep asking in the background whether a commit took effect, for as long as a transaction waits for the
+        answer. This does not hold the node's key locks.
 
-        The others get "unknown" now. If the commit did not happen, those that still wait run again.
+        Transactions that stop waiting get "unknown". If the commit did not happen, the remaining ones run again.
         """
         waiting = list(zip(self._transactions, self._outcomes, strict=True))
 

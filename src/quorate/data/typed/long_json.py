@@ -1,5 +1,5 @@
-"""Encodes and decodes megabytes of JSON in steps, between which other requests run. The results equal those of
-`json`."""
+"""Encodes and decodes megabytes of JSON in steps, between which other requests run. The results match those of the
+standard `json` module."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ from quorate.values.requests import PutRequest
 _PART_MEMBERS: Final = 4_096
 _PART_BYTES: Final = MIB
 _STEP: Final = 4
-"""How many members are read at a time. Each may have megabytes."""
+"""How many members are read at a time. The number is small because each member may be megabytes long."""
 
 
 class Part(NamedTuple):
@@ -82,8 +82,8 @@ def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Elements, byt
 
 
 def _stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
-    """Read a part of a stream. Every part includes the head. All groups go into the last part, because their data is
-    linked."""
+    """Read a part of a stream. Every part includes the stream's metadata (`HEAD`). All consumer groups go into the last
+    part, because groups, consumers and pending entries refer to each other."""
     first, after = ENTRIES
     if cursor >= after:
         return members.between(STREAM, first) + members.between(after, STREAM + b"\xff"), b""
@@ -141,12 +141,12 @@ async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...
 
 
 async def _read(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
-    """Read the key, and return it with whether it has at least `members_before` members."""
+    """Read the key. Returns the result, and whether the key has at least `members_before` members."""
 
     async def judged(found: GetResult) -> tuple[GetResult, bool]:
         collections.check_type(found, kind)
         size = await paged_reads.read_collection(session, key, found, len)
-        # Each part of a stream counts the head again, so the count may be up to twice too high.
+        # Each part of a stream repeats its metadata element, so `members_before` may be up to twice the true count.
         return found, (2 * size if kind == STREAM else size) >= members_before
 
     result = await judged(await session.get_before_write(key))

@@ -40,7 +40,8 @@ _AGE_STEP_MS: Final = 100
 _LOOKUPS_PER_STEP: Final = 256
 _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
-"""A value counts as large above either limit. The first part of an exported collection always is."""
+"""A value counts as large above either limit. The first part of a collection that is exported in parts is always
+large."""
 _CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
 _CHANGED_SINCE_ATTEMPT: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
@@ -78,7 +79,7 @@ def _may_undo_writes(request: PutRequest) -> bool:
         return False
     if request.age_ms >= AGE_ASSUMED:
         return False  # Old clients mark even their first attempts as retries.
-    # Only a bulk load writes to a staged bucket epoch, so a retry there cannot undo another client's write.
+    # While a bulk load is preparing a bucket's next contents, no other client writes there, so a retry undoes nothing.
     return bucket_name(request.bucket) == request.bucket
 
 
@@ -105,7 +106,8 @@ def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_re
 
 
 async def _has_grown_from(session: Session, request: PutRequest, found: GetResult, write: PutRequest) -> bool:
-    """True if the key got the members of the large `write` since its first attempt, and more members after that."""
+    """True if `write` is large, an earlier attempt has evidently stored its members, and others were added
+    afterwards."""
     if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
         return False
     wanted = await _members(session, write)

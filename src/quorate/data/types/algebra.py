@@ -182,7 +182,8 @@ async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[Get
 
 
 class InPlace(Generic[V]):
-    """A combination whose target is one of its `keys` (see `in_place`). `V` is the type of a member's value."""
+    """A union, intersection or difference that is stored into one of its source `keys` (see `in_place`). `V` is the
+    type of a member's value."""
 
     def __init__(self, session: Session, target: Key, keys: Sequence[Key], operator: Operator) -> None:
         require_lasting_kind(session.store, keys)

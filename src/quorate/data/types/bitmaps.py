@@ -154,7 +154,7 @@ async def combine(
     size."""
     if target in sources:
         require_no_conflicts(session.store, [target], BITS_NEED)
-    # Only the parity of a repeated source matters, so each is applied once or twice.
+    # For a repeated source, all that matters is whether its count is odd or even. So apply it once or twice.
     times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
 
     async def fold(session: Session, keys: list[Key], bits: int | None, size: int) -> tuple[int | None, int]:

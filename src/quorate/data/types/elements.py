@@ -58,8 +58,8 @@ def check_type(found: GetResult, kinds: bytes) -> None:
 
 
 def open_value(session: Session, key: Key, kind: bytes) -> OpenValue | None:
-    """Return the leader's open value for the key, or None if there is none or this is not the leader. It is faster than
-    a get, and does not force the leader to write the changes that it has collected."""
+    """Return the collection with the changes that the leader has buffered for it (`OpenValue`). Returns None if there
+    is no such value, or this is not the leader. Unlike a get, this does not force the changes to be written."""
     if session.workspace is None:
         return None
     require(session.account, Need.READ, key[0])

@@ -97,10 +97,11 @@ async def _with_copy(
     body: Callable[[Session, Key, Key, bool, Copy | None], Operation[bool | None]],
     run: Callable[[Callable[[Session], Operation[bool | None]]], Operation[bool | None]],
 ) -> bool:
-    """Run `body` through `run`, in two passes if the source is a large collection.
+    """Run a copy or rename (`body`) inside the transaction or locks that `run` provides. A large source takes two
+    passes.
 
-    In that case the first pass returns None. The collection is then copied while no key is locked, and the second pass
-    only has to catch up.
+    The first pass then returns None. The collection is then copied while no key is locked, and the second pass only has
+    to catch up.
     """
     done = await run(lambda inside: body(inside, source, target, overwrite, None))
     if done is None:
@@ -173,7 +174,7 @@ async def create(session: Session, request: PutRequest) -> bool:
     """Create a key in an always-writable bucket, after it was read as absent. Returns False if it has been created
     since.
 
-    `request` has members, or is a `string_put` with the context of that read.
+    `request` either assigns a collection's members, or comes from `string_put` with the context of that read.
     """
     if request.changes:
         request = replace(request, changes=(ONLY_IF_ABSENT, *request.changes))
@@ -272,6 +273,7 @@ def _copy_request(
 
 
 def _is_permanent_by_default(session: Session, key: Key, found: GetResult) -> bool:
-    """True for a string without a TTL in the first release's format, in a bucket without a TTL."""
+    """True if a string lacks a TTL only because its bucket has none. The first release stored such a string like one
+    that a client had made permanent."""
     is_plain = bool(found.siblings) and found.siblings[-1].kind == VALUE
     return is_plain and not session.store.bucket_properties(key[0]).ttl

@@ -28,7 +28,8 @@ class Field(NamedTuple):
 
 Fields = dict[bytes, Field]
 Editor = Callable[[Fields, int], Iterator[T]]
-"""Changes the fields that it gets with the time in Unix milliseconds, and yields a result for each name."""
+"""A callback that receives the fields and the Unix time in milliseconds. It edits the fields in place, and yields one
+result for each requested name."""
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
@@ -54,7 +55,8 @@ async def with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Field
 async def edit(
     session: Session, key: Key, names: Sequence[bytes], editor: Editor[T], feature: str = FIELD_TTLS_NEED
 ) -> list[T]:
-    """Read the fields `names`, and store what `editor` makes of them, atomically. Returns what `editor` yields."""
+    """Atomically read the fields `names`, let `editor` change them, and store the changes. Returns what `editor`
+    yields."""
     require_no_conflicts(session.store, [key], feature)
 
     async def body(inside: Session) -> list[T]:

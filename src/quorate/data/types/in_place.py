@@ -156,7 +156,8 @@ async def _attempt(session: Session, key: Key, kind: bytes, source: Source, foun
     await edit.visit(session, key, found, lambda _: False)
     if edit.is_possible:
         return await _write(session, key, kind, found, edit)
-    # If a value of another type is hidden in the key, the condition always fails. So after a refusal, omit it.
+    # The conditional delete always fails if the key hides a value of another type. So if it was refused before, delete
+    # unconditionally.
     await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
     return 0
 
@@ -166,7 +167,8 @@ async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit
     changes = edit.changes
     if not changes or edit.needs_lease or needs_lease((changes[0],)):
         # Begin with a no-op that takes the key's lease, and makes W replicas store what was read. A write that began
-        # with `REMOVE_SEEN` would be mistaken for the last step of a move, which needs the first region.
+        # with `REMOVE_SEEN` would be mistaken for the last step of a move such as RENAME, which needs the region that
+        # grants the bucket's leases.
         changes.insert(0, Change(REMOVE, changes[0].name[:1] if changes else kind, None, IF_ABSENT))
     has_own = found.own_expiry_ms != BUCKET
     # Even without changes, the write restarts the bucket's `ttl`. A key that was created since the read keeps its TTL.

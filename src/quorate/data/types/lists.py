@@ -73,8 +73,8 @@ async def positions(
 async def _search(
     session: Session, key: Key, value: bytes, backwards: bool, found_max: int, compared_max: int = 0
 ) -> list[tuple[int, bytes]]:
-    """Search like `positions`, and return each match's index and stored name. It stops early, and lets other requests
-    run."""
+    """Return the index and stored name of up to `found_max` elements that equal `value`. Other requests run during a
+    long search."""
     members, size = await _open(session, key)
     found: list[tuple[int, bytes]] = []
     done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
@@ -294,7 +294,7 @@ def _span(size: int, first: int, last: int) -> range:
 
 
 def _place(element: Element) -> int:
-    """The whole part of the element's place."""
+    """The integer part of the element's sort position. Elements added by LINSERT also have a fractional part."""
     return int.from_bytes(element.name[1:_WHOLE_NAME_BYTES], "big")
 
 

@@ -62,8 +62,8 @@ async def take_many(
     choose: Callable[[Session, int], Operation[list[tuple[bytes, T]]]],
     rescore: Rescore[T] | None = None,
 ) -> list[T]:
-    """Pop like `take`, but let other requests run. `choose` reads up to a given number of names, each with its
-    result."""
+    """Pop up to `count` members, and let other requests run during a large pop. `choose(session, n)` returns up to n
+    candidates, each as (element name, result for the client)."""
     count = min(count, ELEMENTS_MAX)
 
     async def attempts(session: Session) -> list[T]:
@@ -91,8 +91,8 @@ def _results(chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterab
 async def _remove(
     session: Session, key: Key, names: list[bytes], taken: dict[Key, frozenset[bytes]]
 ) -> list[tuple[bytes, Outcome]]:
-    """Remove `names`, and return those that were still there, with their outcomes. They are listed in `taken` during
-    the write."""
+    """Remove `names`, and return those that were still there, with their outcomes. During the write, `taken` lists
+    them, so that this node's other pops choose different members."""
     ask = b"" if session.coordinates_edits(key) else None
     others = taken.get(key, frozenset())
     own = frozenset(names) - others

@@ -53,7 +53,8 @@ class Popped(NamedTuple):
     time: int = 0
     """The hybrid logical time of the set or sorted set that the pop has read."""
     bucket_epoch: int | None = None
-    """The bucket's epoch at the pop. The elements are not requeued into a later epoch, unless this is None."""
+    """The bucket's epoch at the pop, so that nothing is requeued if the bucket has been deleted or replaced since. None
+    skips that check."""
 
     async def requeue(self, session: Session) -> Failure | None:
         """Requeue the elements, with retries. Returns the failure if that did not succeed."""
@@ -137,7 +138,8 @@ class Moved(NamedTuple):
 
 
 class Take(NamedTuple):
-    """A pop from the first of `keys` that has elements, or with a `target`, a move from the only one."""
+    """A request to pop from the first of `keys` that has elements. With a `target`, there is only one key, and the
+    element moves to that target."""
 
     keys: list[Key]
     kind: bytes
@@ -146,7 +148,7 @@ class Take(NamedTuple):
     target: Key | None = None
     to_last: bool = False
     skips_other_types: bool = False
-    """True once a client is blocked: a key of another type is then no error."""
+    """True once the client is blocked. A key of another type is then skipped instead of causing an error."""
 
     @property
     def all_keys(self) -> list[Key]:
@@ -220,7 +222,7 @@ async def _own_expiry_ms(session: Session, key: Key) -> int:
 
 
 def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
-    """Return an empty result with the expiry and time that the pop has read."""
+    """Build a `Popped` without members yet, from the key's expiry and time as the pop read them."""
     found = session.read_before_write
     assert found is not None
     return Popped(key, kind, last, found.own_expiry_ms, time=found.context.time)

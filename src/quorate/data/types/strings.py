@@ -30,7 +30,7 @@ from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.requests import PutRequest
 
 _TAKES_MAX: Final = 10
-"""How often GETDEL tries again after another client has taken the value first."""
+"""The most attempts that GETDEL makes if other clients keep taking the value first."""
 
 ValueCondition = Callable[[bytes | None], bool]
 """A condition on the current value, which is None if the key is absent."""

@@ -44,11 +44,11 @@ class Draft(msgspec.Struct, frozen=True):
     """True if the transaction has replaced or deleted the key, so that neither its old value nor its TTL remains."""
     changes: list[Change] | None = None
     changed: int = 0
-    """How many items of `changes` belong to this draft. Later drafts share the list, and append to it."""
+    """How many items at the start of `changes` belong to this draft. Later drafts share the list, and append to it."""
     expiry_ms: int = BUCKET
     """The expiry that a command has set; `BUCKET` if none has."""
     element_list: ElementList | None = None
-    """If set, this list holds the collection's elements, and `record` is only a partial record."""
+    """If set, this list holds the collection's elements, and `record` has only the TTL and a few of them."""
     edits: int = 0
     """How many edits of `element_list` belong to this draft."""
 
@@ -89,7 +89,7 @@ def next_draft(draft: Draft, request: PutRequest, record: Record | None, now_ms:
         else:
             edits.append(change)
     changes = draft.changes or []
-    changes[draft.changed :] = edits  # Any later items were undone by a savepoint.
+    changes[draft.changed :] = edits  # Overwrite any changes that a savepoint has rolled back.
     return replace(draft, record=record, written=True, changes=changes, changed=len(changes))
 
 
@@ -98,8 +98,8 @@ def put_of(
 ) -> Divided[PutRequest | None]:
     """Return the put that changes `found` into the draft, or None if there is nothing to write.
 
-    `may_adopt` means that the put will be the primary, and so may adopt a tree of pages. Raises `PagesMissing`, or
-    `CallerError` if one put cannot hold the changes.
+    `may_adopt` means that this put will decide the transaction, and so may install a prebuilt tree of pages. Raises
+    `PagesMissing`, or `CallerError` if one put cannot hold the changes.
     """
     after = got(draft.full_record(), 0, now_ms)
     if not after.found:

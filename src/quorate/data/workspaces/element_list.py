@@ -46,14 +46,15 @@ class ElementList:
         self._bytes = _size_of(self.elements)
         self._names: list[bytes] = []
         self._replaced_elements: list[Elements] = []
-        """The elements that each edit replaced, for `rewind`. Parallel to `_names`, as pairs would be slow to free."""
+        """The undo log: the elements that each edit replaced. `_names` is a separate list, because a list of pairs
+        would be slow to free."""
 
     @property
     def edits(self) -> int:
         return len(self._replaced_elements)
 
     def can_edit(self, request: PutRequest, names: Set[bytes]) -> bool:
-        """False if the put could empty the collection or exceed a limit. Only the whole record shows that exactly."""
+        """False if the put could empty the collection or exceed a limit, and so must run on the whole record."""
         fits = (
             len(self.elements) + len(names) <= ELEMENTS_MAX
             and self._bytes + _size_of(request.changes) <= ELEMENTS_BYTES_MAX

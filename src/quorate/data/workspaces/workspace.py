@@ -164,7 +164,7 @@ class Workspace:
 
     def _puts(self) -> Divided[list[PutRequest]]:
         puts: list[PutRequest] = []
-        may_adopt = True  # Only the primary can adopt a tree of pages, so at most one put may.
+        may_adopt = True  # At most one put, the transaction's primary, can install a prebuilt tree of pages.
         unpaused = 0
         for key, draft in self._drafts.items():
             if not draft.written:
@@ -184,14 +184,14 @@ class Workspace:
         return {key: self.reads[key].context for key in [*self._drafts, *self.watched]}
 
     def edited_elements(self, key: Key) -> Sequence[Element]:
-        """Return the live list of a collection that is being edited in place, or else nothing. The next put changes
-        it."""
+        """Return the elements of a collection that is being edited in place, or () for any other key. The result is not
+        a copy, so the next put changes it."""
         draft = self._drafts.get(key)
         return () if draft is None or draft.element_list is None else draft.element_list.elements
 
     def open_value(self, key: Key) -> OpenValue | None:
-        """Return the key's open value, if this runs at the leader and the key is a simple collection. Otherwise
-        None."""
+        """Return the key's collection with the changes that the leader has buffered. Only the leader's workspace has
+        such values, so this base class returns None."""
         return None
 
     def preparing(self, request: PutRequest) -> Iterator[object]:

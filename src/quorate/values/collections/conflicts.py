@@ -1,8 +1,8 @@
-"""Computes a replica's reply to a put that should replace a large collection which the put's coordinator had not seen.
+"""Computes a replica's conflict reply when a put must replace a large collection that its coordinator had not seen.
 
 The coordinator then sends a follow-up write that removes the collection (`values.plain.second_round`). For that it
-needs each actor's increments (*counter shards*, `values.crdt.sums`), or each actor's first write. Finding either takes
-a pass over the collection's trees of pages, which delays only the reply. If there are too many shards to list, the
+needs each actor's increments (*counter shards*, `values.crdt.sums`), or each actor's first write. Finding either
+requires a scan of the collection's pages. The scan delays only the reply. If there are too many shards to list, the
 replica sends the roots of those trees instead. The coordinator keeps the trees to record which increments the put has
 reset (`reset_trees`).
 """
@@ -62,8 +62,8 @@ def told_by_trees(conflict: PagedConflict) -> Told | None:
 
 
 def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
-    """Build a record that, when merged, removes the members that replicas have reported in `told`. It keeps the trees
-    of `copies`, to record which increments were reset (`reset_trees`)."""
+    """Build the follow-up write for the put `sent`: a record whose clock removes the members that replicas reported in
+    `told`. It stores the page trees of their `copies`, to record which increments it resets (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
     return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))

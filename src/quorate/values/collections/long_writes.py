@@ -48,11 +48,11 @@ _ACTIONS: Final = (ASSIGN, ASSIGN_EXPIRING, ADD, RESCORE, REMOVE, REMOVE_SEEN, W
 _REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _RESETS_PER_CHUNK: Final = 2_048
-"""Each step copies all of a key's counter resets (`values.crdt.sums`). To amortise that, a step handles one more chunk
-of members for every this many resets."""
+"""Each step must copy all of the key's counter resets (`values.crdt.sums`). To amortise that cost, a step handles one
+extra chunk of members for each multiple of this number of resets."""
 
 Steps = Iterator[list[bytes]]
-"""Each step yields the root pages of the collection so far, which the next step needs."""
+"""A computation in steps. Each step yields the ids of the root pages that the next step still needs."""
 
 
 def precomputing(
@@ -77,8 +77,8 @@ def precomputing(
         try:
             replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
         except CallerError as error:
-            # A `WrongType` after the first step may come from a value of another type that earlier steps have
-            # uncovered. In that case, run the write in one piece.
+            # Earlier steps may have uncovered a hidden value of another type, and so caused a false `WrongType`. In
+            # that case, discard the result, so that the write runs again without steps.
             incremental.outcomes = None if result is not None and isinstance(error, WrongType) else error
             return
         for place, outcome in zip(places, replies, strict=True):
@@ -140,6 +140,7 @@ def _written(
 
 
 def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:
+    """Apply the postponed edits in `order` to a sorted set's score tree, in steps, and return the updated record."""
     others = [element for element in record.elements if element.name != SORTED_SET]
     if not layout.is_paged(record) or len(others) == len(record.elements):
         return record

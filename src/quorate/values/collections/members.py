@@ -86,7 +86,7 @@ class Members:
             done, size = done + size, 2 * size
 
     def _member_starts(self) -> Sequence[int]:
-        """The index of each member's first element, followed by the number of elements."""
+        """Return the index in `elements` at which each member begins. A final entry holds `len(elements)`."""
         if self._starts is None:
             elements = self.elements
             if (
@@ -116,8 +116,8 @@ class PagedMembers(Members):
 
     @property
     def shown(self) -> Paged:
-        """The collection's page trees, without expired members and reset increments. Usually the same as the stored
-        trees."""
+        """The page trees as readers see them: without expired members, and without increments that were reset. Usually
+        these are the stored trees."""
         if self._shown is None:
             pages, stored = self.pages, paged_in(self._top)
             top: Element | None = self._top

@@ -1,7 +1,7 @@
 """Merges two records, the *sides*, whose collections may be in trees of pages. Only pages that differ are read.
 
-A merge of very different copies takes many steps, during which both may change. The next merge then starts from the
-result (`Merge`), and looks only at the members that have changed since.
+A merge of very different copies takes many steps, during which both may change. A second merge catches up: it starts
+from the first one's result (`Merge`), and looks only at the members that have changed since.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SHORT_MERGE_STEPS: Final = 2
 Trees = dict[bytes, Element]
 """Maps the byte that identifies a collection's type to the element that refers to its tree (`values.pages.layout`)."""
 _Changes = Iterator[tuple[Named, Named]]
-"""For each step of a merge, the elements before and after it."""
+"""The edits of a merge. Each step yields some members' elements before the merge, and their elements after it."""
 
 
 class _Side(NamedTuple):
@@ -179,7 +179,7 @@ def _plan(
 ) -> tuple[Element | None, _Changes]:
     """Plan the merge of the collections of type `kind`. Returns the tree to start from, and the changes to apply."""
     for one, rest in ((base, other), (other, base)):
-        # `one` has seen all of `rest`'s members, and `rest` none of `one`'s. So `one`'s tree is the result as it is.
+        # If `one` has seen all members of `rest`, and `rest` has seen none of `one`, the result is `one`'s tree.
         if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
@@ -209,8 +209,8 @@ def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
 
 
 def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
-    """True if `side` has seen no element of `owner`'s tree. All elements of a prebuilt tree share one dot
-    (`values.pages.adoption`)."""
+    """True if `side` has certainly seen no element of `owner`'s tree. For a tree that was built in advance
+    (`values.pages.adoption`), this checks the single dot that its elements share."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
@@ -262,6 +262,7 @@ def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Nam
 
 
 def _standing(held: Elements, clock: VersionVector, offered: Elements, other_clock: VersionVector) -> Elements:
+    """Return the versions of one member that survive a merge of `held` and `offered`, given each side's clock."""
     if held and offered:
         return sync_elements(Record(clock, [], held), Record(other_clock, [], offered))
     known = other_clock if held else clock

@@ -58,10 +58,11 @@ def are_simple(changes: tuple[Change, ...]) -> bool:
 
 
 class _Base:
-    """The stored record underneath an open value's buffered edits. All versions of the open value share it."""
+    """The stored record to which an open value's buffered edits apply. All versions of the open value share it."""
 
     def __init__(self, pages: PageSet, record: Record, heads: int, lifetime: Expiry, bucket_expiry_ms: int) -> None:
-        """`lifetime` is the key's creation time and expiry. The record's first `heads` elements store it."""
+        """`lifetime` is the key's creation time and expiry. `heads` is the number of bookkeeping elements at the start
+        of the record, which store the lifetime."""
         self.pages = pages
         self.record = record
         self.heads = heads
@@ -126,7 +127,7 @@ class OpenValue(Members):
 
     @property
     def is_changed(self) -> bool:
-        """True after any write, even if the changes cancel out."""
+        """True if any edit is buffered, even if the edits cancel each other out."""
         return len(self._edits) > 0
 
     @property

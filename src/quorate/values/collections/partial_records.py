@@ -41,8 +41,8 @@ from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
 
 _name: Final = attrgetter("name")
 _SMALL: Final = 256
-"""The size of a small element, in bytes. A collection moves into pages when it is larger than the maximum number of
-inline elements times this size."""
+"""The size of a small element, in bytes. Multiplied by the maximum number of inline elements, it gives the size above
+which a collection moves into pages."""
 
 
 def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterable[Change] | None = None) -> Record:
@@ -94,7 +94,8 @@ class PartialRecord:
         now_ms: int,
         rules: Rules,
     ) -> None:
-        """`actor` will apply `changes` to `records[0]`. At least one record is paged. Raises `PagesMissing`."""
+        """Load the members that `actor` needs in order to apply `changes` to `records[0]`. At least one of `records`
+        must be paged. Raises `PagesMissing`."""
         self._pages = pages
         self._now_ms = now_ms
         self._actor = actor
@@ -126,7 +127,7 @@ class PartialRecord:
             self._cut(records, wanted)
 
     def _cut_plain(self, record: Record, changes: list[Change]) -> None:
-        """The fast path of `_cut`, for a record with one tree, no observed resets and nothing expired."""
+        """Build the excerpt in the common case: the record has one tree, no counter resets and nothing expired."""
         head, top = self._elements
         kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
         named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
@@ -142,6 +143,7 @@ class PartialRecord:
         self.beside = (paged.count - len(shown), paged.size_bytes - self.size_bytes)
 
     def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
+        """Build the excerpt of each of `records` for the changes `wanted`, in the general case."""
         pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
         self._reset_trees = reset_trees.trees_in(self._elements)
         if held := self._reset_trees:
@@ -195,8 +197,8 @@ class PartialRecord:
         return names
 
     def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
-        """Return the names of the members that the write must read to update their counter resets. Each may cost a page
-        read."""
+        """Return the names of the members whose counter resets the write may update. The list is kept short, because
+        loading each member may cost a page read."""
         resets = [observed for record in records for observed in observed_resets_in(record.elements)]
         if resets and len(records) == 1 and not linear:
             written = [element for named in self._named.values() for group in named.values() for element in group]
@@ -220,7 +222,8 @@ class PartialRecord:
         return found
 
     def _shards_to_observe(self, top: Element, changes: list[Change], actor: Actor) -> Named:
-        """The other actors' counter shards (`values.crdt.sums`) whose totals a reset or a new TTL must record."""
+        """If `changes` clear the key or set its TTL, load the other actors' increments (`values.crdt.sums`), because
+        the write must record their totals."""
         count = foreign_sums(top, actor) if any(map(_observes_all_shards, changes)) else 0
         if not count or self._becomes_reset_tree(top):
             return {}
@@ -237,7 +240,7 @@ class PartialRecord:
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
         """Create the dummy elements that represent the members of the tree `top` that are not in `names`. With `exact`,
-        there is one for the oldest and one for the newest time. Otherwise there is only the newest."""
+        two dummies carry those members' oldest and newest time. Otherwise one dummy carries the tree's newest time."""
         paged, named = paged_in(top), self._named[top.name]
         if len(named) == paged.count:
             return ()
@@ -289,7 +292,8 @@ class PartialRecord:
         return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
 
     def _whole_if_plain(self, partial_record: Record) -> Record | None:
-        """The fast path of `whole`. None if there are observed resets, or the collection may have become small."""
+        """Rebuild the full record in the common case. Returns None if there are counter resets, or if the collection
+        may have become small enough to store inline."""
         top, elements = self._elements[1], partial_record.elements
         kind = top.name
         stand_ins = self._stand_ins[kind]
@@ -327,7 +331,8 @@ class PartialRecord:
     def _with_fewer_resets(
         self, partial_record: Record, trees: Elements, event: ElementEvent
     ) -> tuple[list[Element], Elements]:
-        """Move surplus counter resets into the reset `trees`. Returns the remaining unpaged elements, and the trees."""
+        """If the record holds too many counter resets inline, move this write's resets into `trees` (`reset_trees`).
+        Returns the elements that stay inline, and the updated trees."""
         others = [element for element in partial_record.elements if not can_be_paged(element.name)]
         resets, dot = reset_elements(partial_record.elements), (event.actor, event.counter)
         if not resets or len(resets) <= reset_trees.inline_resets_max(self._fanout):
@@ -344,7 +349,7 @@ class PartialRecord:
         return others, trees
 
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
-        """True if `observed` records a reset rather than a new TTL, and the write has removed the counter shard."""
+        """True if the write has removed the increments that `observed` refers to, rather than only given them a TTL."""
         is_named = observed.name in self._named.get(observed.name[:1], ())
         return observed.reset and is_named and is_gone(observed, after)
 
@@ -412,8 +417,8 @@ class RecordWrite:
 
     def _adopted(self, top: Element, counter: int) -> Record:
         event = self.elements.event
-        # `top` refers to a tree of pages whose elements are older than this write. Start the key's lifetime at their
-        # time, because elements from before that start count as expired.
+        # The prebuilt tree's elements are older than this write. Backdate the key's creation to their time, because
+        # elements older than the key count as expired.
         event.since = top.time
         partial_record = self._partial
         resets: Elements = (

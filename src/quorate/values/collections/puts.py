@@ -87,16 +87,16 @@ def without_older(pages: PageSet, record: Record, since: int) -> Record:
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
-    """Return the member trees to keep as *reset trees* (`reset_trees`), which record the removed counter shards, when
-    `actor` removes all members except those in `kept`."""
+    """Choose which of the record's page trees to keep as a record of the removed counters (`reset_trees`), when `actor`
+    removes all members except those in `kept`."""
     held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
     removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
 def resets_after(record: Record, partial_record: Record, trees: list[Element], replaced: VersionVector) -> Elements:
-    """Return the trees of counter resets (`reset_trees`) after a put has turned `record` into `partial_record`. These
-    are the existing reset trees, plus a new one for each of `trees`. Raises `CallerError`."""
+    """Return the trees that record counter resets (`reset_trees`) after a put: those already in `record`, plus one for
+    each of the member `trees` that the put removes. `partial_record` is the put's result. Raises `CallerError`."""
     seen = {actor: end_of_block(counter) for actor, counter in replaced.items()}
     events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(partial_record).time)
@@ -126,8 +126,8 @@ def removed_sums(
 
 
 def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
-    """Load just enough of the collection's elements for `values.crdt.sums.lacks_totals` to check whether `context` has
-    the totals of all counters that have grown since it was read. Raises `LongSelection`, `PagesMissing`."""
+    """Load the elements that `values.crdt.sums.lacks_totals` needs. It checks that `context` has the total of every
+    counter that has grown since the client's read. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
@@ -140,8 +140,8 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
 def for_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
-    """Load those members of the trees `kept` that a counter reset refers to. This considers the resets in `more`, and
-    also the record's own resets if the put may drop some of them."""
+    """Load the surviving members (in the trees `kept`) that have a counter reset in `more`. If the put may drop resets
+    that the record already holds, load the members of those resets too."""
     resets = (
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
@@ -153,8 +153,8 @@ def for_resets(
 
 
 def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
-    """Create dummy elements (*stand-ins*) for the members in `trees`. Each writer of those members gets a stand-in with
-    its first dot that `seen` does not cover.
+    """Create dummy elements (*stand-ins*) for the members in `trees`. For each actor that wrote members, a stand-in
+    carries that actor's first dot beyond the clock `seen`.
 
     Without them, the context that the put returns would cover members that its client has not seen.
     """

@@ -49,15 +49,16 @@ from quorate.values.pages.long_edits import LongEdit
 from quorate.values.pages.page_set import PageSet
 
 MANY_TREES: Final = 64
-"""Once a key has this many reset trees, it stores further resets in its record instead, up to four times
-`inline_resets_max`."""
+"""Once a key has this many reset trees, writes avoid adding more. They store resets inline instead, up to four times
+the usual limit (`inline_resets_max`)."""
 TREES_MAX: Final = 256
 """A write is refused if it would leave the key with more reset trees than this. Merges and removals of single members
 may exceed it."""
 LARGE_TREES_KEPT_MS: Final = 3_600_000
 """How long large reset trees are kept. Within this time, replicas have merged even very different copies."""
 _CATCH_UP_MS: Final = 600_000
-"""How long a returning replica gets to catch up, before a key with many reset trees drops those it may have missed."""
+"""The time that a returning replica has to catch up. After that, a key with many reset trees may drop trees that the
+replica has missed."""
 
 _PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
 """A reset tree's name is this prefix, the type, the purpose and a counter. It sorts after other observed resets."""
@@ -110,7 +111,8 @@ def require_room_for_trees(before: int, after: int) -> None:
 
 
 def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
-    """Turn the tree `top` into a reset tree of the write `dot`, for the shards that the clock `seen` covers."""
+    """Build the element that keeps the collection's tree `top` as a reset tree of the write `dot`. It applies only to
+    the increments that the clock `seen` covers. If `reset` is False, it takes effect only when they expire."""
     name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
@@ -192,7 +194,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
         count, size_bytes, floor = count - 1, size_bytes - _tree_in(element).tree.size_bytes, element.time
     if not floor:
         return held, []
-    # Encode the newest dropped tree's time as a checkpoint that never takes effect, so that readers ignore it.
+    # Store the newest dropped tree's time in a dummy `ObservedReset`. It never takes effect, so readers ignore it.
     return tuple([element for element in held if element.time > floor]), [
         ObservedReset(b"", ACTOR_MAX, 0, floor, COUNT_MAX, 0, False)
     ]
@@ -266,8 +268,8 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
 
 
 def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
-    """True if `elements` include a counter shard that the clock `seen` saw begin, and that has since received
-    increments which the clock `known` does not cover."""
+    """True if `elements` include a counter shard that already existed at the clock `seen`, and was incremented after
+    the clock `known`."""
     for element in elements:
         if element.actor in seen and known.get(element.actor, 0) < element.counter:
             value = as_resettable(element.value)

@@ -1,4 +1,4 @@
-"""Computes and applies byte differences between two encoded records, so that replicas need not receive a whole record.
+"""Computes and applies binary diffs of encoded records, so that a replica need not receive the whole record.
 
 A command on a collection changes few bytes: one element, and the clock at the start of the record. The edits compare
 bytes, not elements, so they work for any record and the replica decodes nothing. It applies them, and the digest proves

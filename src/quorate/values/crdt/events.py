@@ -103,8 +103,8 @@ class ElementEvent:
         self.removed_strings: set[Dot] = set()
         self._removed_copies: set[tuple[bytes, Actor, int]] = set()
         self.taken: list[int] = []
-        """The ids of the puts whose values the event returns or edits. They go into `ended`, so that a late retry of
-        such a put stays hidden."""
+        """The ids of the puts whose values the event returns or edits. They are added to `Sibling.ended`, so that
+        readers ignore late retries of those puts."""
         self.cleared = False
         """True if the event has removed the key's whole value."""
         self.may_keep_expired = self.merges
@@ -114,8 +114,8 @@ class ElementEvent:
         self.keeps_from = 0
         """Set by `result`: expired values stay in the record if they were written at or after this HLC time."""
         self.gap = (0, 0)
-        """Set by `result`: expired values from this range of HLC times were dropped, although `keeps_from` would keep
-        them."""
+        """Set by `result`: a range of HLC times whose expired values were dropped to save room, as an exception to
+        `keeps_from`."""
         if not found.lives:
             self.begin_key_epoch()
 
@@ -156,8 +156,8 @@ class ElementEvent:
         self.found.siblings = [one for one in self.found.siblings if one.dot not in dots]
 
     def remove_copies(self, elements: list[Element]) -> list[tuple[bytes, Actor, int]]:
-        """Also remove the copies that `_copies_for_replaced` may have made of `elements`. Returns the copies' sort
-        keys."""
+        """Mark for removal any copies of `elements` that an earlier write put into an expired epoch
+        (`_copies_for_replaced`). Returns the sort keys that such copies have."""
         places = [(element.name, element.actor, element.counter + 2) for element in elements]
         if self.found.expired:
             self._removed_copies.update(places)
@@ -170,8 +170,8 @@ class ElementEvent:
         self.taken += unfinished_puts(read, self.now_ms, self.rules.last_write_wins)
 
     def keep_expired_strings(self, new_bytes: int) -> None:
-        """Set `kept_expired` to the expired strings to keep beside a new string of size `new_bytes`. Raises
-        `CallerError` if the record has no room for those that must be kept."""
+        """Choose which expired strings stay beside a new string of `new_bytes`, in case another node has extended their
+        TTL. Raises `CallerError` if the record has no room for those that must stay."""
         record, now_ms, rules = self._record, self.now_ms, self.rules
         expired = expired_strings_to_keep(record, now_ms, rules) if self.may_keep_expired else []
         self.kept_expired = [
@@ -280,8 +280,9 @@ class ElementEvent:
         return with_needed_retries(new, self.now_ms, self.rules)
 
     def _with_taken_names(self, siblings: list[Sibling]) -> list[Sibling]:
-        """Add the put ids in `taken` to the `ended` lists of `siblings`. If no sibling holds a value, a new tombstone
-        carries the ids instead. Beside a value, a tombstone would be unsafe because it could win over the value."""
+        """Return `siblings`, with the ids in `taken` added to their `ended` lists. If no sibling holds a value, return
+        a new tombstone with those ids instead. A tombstone is never added beside a value, because it could win over
+        it."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
@@ -289,11 +290,12 @@ class ElementEvent:
         return [replace(one, ended=latest_of((*one.ended, *names))) if one in shown else one for one in siblings]
 
     def names_taken(self) -> bool:
+        """True if the new record must list the ids in `taken`, so that late retries of those puts are ignored."""
         return bool(self.taken) and self.merges
 
     def _clears_names(self) -> bool:
-        """True if the event removes siblings whose `ended` lists are not empty. A new sibling must inherit those
-        lists."""
+        """True if the event removes siblings that list the ids of replaced puts (`ended`). A new sibling must inherit
+        those ids, or late retries of the puts would reappear."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
 
     def _oldest_kept_time(self) -> int:
@@ -332,8 +334,8 @@ class ElementEvent:
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self.rules.in_flight_max_ms
 
     def _has_too_many_expired(self) -> bool:
-        """True if the last epoch began and expired during a partition, and older ones exceed `PILED_UP_MAX`
-        elements."""
+        """True if the key was created and expired again during a network partition, and its earlier epochs hold more
+        than `PILED_UP_MAX` elements."""
         found = self.found
         if found.lives or not 0 < self.rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
@@ -502,5 +504,5 @@ def _has_changed_expiry(record: Record, found: KeyEpoch) -> bool:
     """True if a command has changed the TTL in this epoch."""
     if any(element.time >= found.since for element in elements_of(record.elements, EXPIRY)):
         return True
-    # `kind // EXPIRY_CHANGED` counts TTL changes. Some new values start at 1, so only a higher count proves a change.
+    # `kind // EXPIRY_CHANGED` counts TTL changes. The count can start at 1, so only a higher one proves a change.
     return any(one.kind // EXPIRY_CHANGED > 1 for one in found.siblings)

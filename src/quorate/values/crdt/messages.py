@@ -28,7 +28,8 @@ _EDIT_BYTES: Final = 24
 
 
 class PartialWrite(PeerRequest, frozen=True, tag=53):
-    """A `Write` of a large record, as edits to the record that the replica is expected to hold (`values.crdt.edits`).
+    """Replicates a large record as a diff against the version that the replica is expected to hold
+    (`values.crdt.edits`).
 
     A replica that holds another record answers with `Status.WANTS_WHOLE`.
     """

@@ -110,8 +110,8 @@ def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> l
 
 
 def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite) -> None:
-    """Allow the writes `informed` and `second` to change a collection of type `kind` that a missed put has hidden
-    behind a string.
+    """If a missed put has hidden a collection of type `kind` behind a string, let the replayed write (`informed`) and
+    the correction (`second`) change that collection anyway.
 
     This applies only if the put had a context. A put without a context removes the collection, so only concurrent
     writes can remain, and their replies need no correction.
@@ -122,7 +122,8 @@ def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite
 
 
 class FirstEvent:
-    """A write that may need correcting. It was applied to the record `built_on`, and produced `sent`."""
+    """A write that was sent to the replicas, and must be corrected if they report writes that it missed. It turned the
+    record `built_on` into `sent`."""
 
     def __init__(self, write: ElementWrite, built_on: Record, sent: Record, replies: list[Reply]) -> None:
         self.dot = write.dot
@@ -180,8 +181,8 @@ class FirstEvent:
         if requests[0] == DELETE:
             return replies
         if requests[0][0].action == RAISE and not withdrawn:
-            # An item that left the HyperLogLog unchanged in the first event was not stored. Add it now if it does
-            # change the HyperLogLog once the missed writes are included.
+            # The first event did not store items that left the HyperLogLog unchanged. Add those that do change it when
+            # the missed writes are taken into account.
             replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)

@@ -70,7 +70,7 @@ def is_targeted(changes: tuple[Change, ...]) -> bool:
 
 
 def misses_target(changes: tuple[Change, ...], outcomes: tuple[object, ...]) -> bool:
-    """True if the `outcomes` of targeted `changes` show that one of their members, or the key, was not found."""
+    """True if `outcomes` show that a member to remove, or the key whose TTL was to be set, was not found."""
     if changes[0].name == EXPIRY:
         return outcomes == (None,)
     return outcomes.count(1) < len({change.name for change in changes})

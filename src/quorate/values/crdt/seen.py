@@ -29,7 +29,8 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
 
 
 def of_elements(elements: Iterable[Element]) -> bytes:
-    """Encode the versions of one field or member. Its counters must already exclude the increments that were reset."""
+    """Encode the versions of one field or member. The caller must already have subtracted any counter resets from
+    `elements`."""
     elements = list(elements)
     clock: dict[Actor, int] = {}
     for element in elements:
@@ -45,8 +46,8 @@ def includes(context: Context, string: Sibling) -> bool:
         return False
     known = context.clock.get(string.actor, 0)
     if context.marks and (context.shown is None or string.actor in context.shown):
-        # The client read a counter's sum, not this put's id. Each put reserves a block of dots, so a client that has
-        # seen any dot of the block has read the put.
+        # A client that reads a counter gets no put ids, so compare dots instead. Each put reserves a block of dots, so
+        # a client that has seen any dot of the block has read the put.
         known = end_of_block(known)
     return known >= string.counter or string.operation in context.ended
 

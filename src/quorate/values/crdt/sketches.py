@@ -32,7 +32,7 @@ SKETCHES_MAX: Final = 4
 """The most sketches that one actor keeps in a key. At the limit, it keeps extending the last sketch and its log instead
 of beginning another."""
 SHORT_LOG_BYTES: Final = 4_096
-"""A log up to this size is not worth shortening."""
+"""Old entries are removed from a sketch's log only once it exceeds this size."""
 
 _counter: Final = attrgetter("counter")
 _HEAD: Final = Struct(">QQQQI")
@@ -54,7 +54,7 @@ class Sketch(NamedTuple):
     logged_after: int
     """The log has all additions after this HLC time."""
     absorbed: int = 0
-    """If older sketches were merged into this one, the counter of the write that created the oldest of them; else 0."""
+    """The `run` of the oldest sketch that was merged into this one, or 0 if none was."""
     thinned_bytes: int = 0
     """The size of the log when its superseded additions were last removed."""
     log: bytes = b""
@@ -107,7 +107,7 @@ class Sketch(NamedTuple):
         for _, begin, end in _events(rest.log):
             for place, value in _ADDITION.iter_unpack(rest.log[begin:end]):
                 registers[place] = max(registers[place], value)
-        # With `time + 1`, applying the same reset again changes nothing.
+        # Start the log after `time`, so that applying the same reset again changes nothing.
         return rest._replace(registers=bytes(registers), logged_after=time + 1)
 
 

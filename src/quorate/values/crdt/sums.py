@@ -68,7 +68,7 @@ from quorate.values.pages.layout import are_paged
 RESETS_KEPT_MS: Final = 30 * 86_400_000
 OLD_RESETS_MAX: Final = 64
 REPAIR_MS: Final = 86_400_000
-"""The time allowed for repair to deliver the shards of a replica that has returned."""
+"""The time allowed for anti-entropy to deliver the increments of a replica that is reachable again."""
 DELIVERY_MS: Final = 60_000
 """The time allowed for a reset to reach all reachable replicas, and for their concurrent increments to arrive here."""
 CATCH_UP_MS: Final = 600_000
@@ -280,7 +280,8 @@ def with_observed_resets(
 
 
 def context_resets_in(elements: Elements) -> tuple[ObservedReset, ...]:
-    """The observed resets that a context must carry, because a put with that context replaces the stored ones."""
+    """Return the stored counter resets to include in a context. A put with that context removes the stored resets, so
+    it needs these copies to store them again."""
     resets = [observed for observed in observed_resets_in(elements) if observed.reset]
     if len(resets) > CONTEXT_SUMS_MAX:
         return (*[observed for observed in resets if observed.name == COUNTER], PARTIAL)
@@ -325,7 +326,7 @@ def _has_type(elements: Elements, kind: bytes) -> bool:
 
 
 def lacks_totals(record: Record | None, seen: Context) -> bool:
-    """True if neither the context `seen` nor `record` shows how much of each shard the client has read."""
+    """True if a put cannot tell how many increments its client has read, from either the context `seen` or `record`."""
     elements = () if record is None else record.elements
     if PARTIAL in seen.marks:
         if record is None or not descends(record.clock, seen.clock):
@@ -359,8 +360,8 @@ def _includes_sketch_read(element: Element, record: Record, seen: Context) -> bo
     """True if the sketch `element` was written under `conflicts=none`, and may include a sketch that the client has
     read.
 
-    Such sketches are recognised by having no log. A sketch from COPY has no log either, but is told apart because its
-    write created the key.
+    Those sketches have no log. A sketch from COPY has no log either, but it is excluded: its time equals the key's
+    creation time.
     """
     if has_log(element):
         return False
@@ -398,7 +399,7 @@ def _keep_latest_reset(
     kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
 ) -> None:
     if observed.actor == writer and is_gone(observed, values):
-        return  # Drop the reset: its shard is the writer's own and is gone, so no later total of that shard can arrive.
+        return  # The writer's own shard is gone and can never grow again, so its reset is no longer needed.
     rival = kept[element.name].value if element.name in kept else None
     if not isinstance(rival, ObservedReset) or rival.counter < observed.counter:
         kept[element.name] = element
@@ -443,7 +444,7 @@ def _without_resets(resets: list[Element], dropped: list[Element]) -> list[Eleme
 
 
 def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
-    """True for a checkpoint whose shard also has a reset that saw at least as much."""
+    """True if `element` is a checkpoint that is redundant, because a reset already removes the same increments."""
     observed = element.value
     if not isinstance(observed, ObservedReset) or observed.reset:
         return False

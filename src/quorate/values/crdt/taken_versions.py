@@ -27,7 +27,7 @@ from quorate.values.versions.contexts import with_shown
 
 
 def hands_out(changes: Sequence[Change]) -> bool:
-    """True if these changes return, edit or move data that a pop or GETDEL could take too."""
+    """True if these changes return, edit or move data that a concurrent pop or GETDEL could also return."""
     first = changes[0]
     if first.action in (REMOVE, REMOVE_SEEN):
         return first.name[:1] in (SET, SORTED_SET, COUNTER)
@@ -68,8 +68,8 @@ class TakeTracker:
         self._is_cleared = False
 
     def next(self, changes: tuple[Change, ...], outcomes: Sequence[Outcome]) -> tuple[Take, bool]:
-        """Return the versions that the next request removes and hands out, and True if that list may be incomplete.
-        Call it in order, for each request that was not refused."""
+        """Return the versions that the next request removes, and whether that list may be incomplete. Call it in order,
+        for each request that was not refused."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not hands_out(changes):

@@ -47,7 +47,7 @@ Ranges = Annotated[tuple[VersionRange, ...], Meta(max_length=RANGES_MAX)]
 
 
 class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The versions that one request removes from the stored record."""
+    """The versions that one request, such as a pop or GETDEL, removes from the stored record."""
 
     ranges: Ranges
     string: Body = b""

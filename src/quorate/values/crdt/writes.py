@@ -306,8 +306,8 @@ class ElementWrite:
     def _apply(self, change: Change) -> Outcome:
         name, action = change.name, change.action
         if action in (CLEAR, ADOPT):
-            # `ADOPT` only clears the key here. `values.collections.partial_records.RecordWrite` adds its prebuilt
-            # collection.
+            # For `ADOPT`, only clear the key. `values.collections.partial_records.RecordWrite` then installs the
+            # prebuilt collection.
             self.changed |= action == ADOPT and bool(name)
             return self._clear()
         if action == EXCHANGE:
@@ -428,10 +428,11 @@ class ElementWrite:
         return found
 
     def _continue(self, time: int) -> Outcome:
+        """Check that the collection created at the HLC `time` still exists. Raises `CallerError` if it does not."""
         since = self.event.since
         if not self._visible_type or since > time or is_replaced_after(self._record, time):
             raise CallerError(NOT_CONTINUED)
-        # Old records and those copied by a transaction have no creation time, so return None for "not checked".
+        # Old records, and copies made by a transaction, have no creation time to check. The outcome is then None.
         return CONTINUED if since else None
 
     def _meets_conditions(self, change: Change, elements: list[Element]) -> bool:
@@ -557,6 +558,7 @@ class ElementWrite:
         return result
 
     def _raise(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
+        """Merge `registers` into the key's HyperLogLog. Returns 1 if any register rose, else 0."""
         assert isinstance(registers, bytes)
         event, counted = self.event, self._without_reset_sums(elements)
         raises = not counted or not sketches.includes_registers(counted, registers)
@@ -571,7 +573,7 @@ class ElementWrite:
             self.changed |= event.expiry_after_write() != event.expiry_ms
             return 0
         self._last_counter = max(self._last_counter, after[-1].counter)
-        # Take the elements that stay from `elements`: the copies in `after` have had the reset items removed.
+        # Keep the stored form of the older sketches. Their copies in `after` lack the items that were reset.
         staying = [element.dot for element in after[:-1]]
         self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
         self.changed = True
@@ -591,7 +593,8 @@ class ElementWrite:
         return int(had)
 
     def _clear_for_edit(self, new_bytes: int) -> None:
-        """Like `_clear`, but keep expired strings whose TTL another node may have extended. Raises `CallerError`."""
+        """Clear the key before an edited string is written, but keep expired strings whose TTL another node may have
+        extended. Raises `CallerError`."""
         event, may_spare = self.event, self.event.may_keep_expired
         event.keep_expired_strings(new_bytes)
         self._clear()
@@ -619,8 +622,9 @@ class ElementWrite:
         return strings[-1].value if strings else None
 
     def _creation_time_after(self, value: bytes) -> int:
-        """The key's creation time (HLC) after `value` replaces its string. Increments from before that time do not
-        count. So a number may keep the old creation time, and concurrent increments still add to it."""
+        """Return the key's creation time (HLC) after `value` replaces its string. If `value` is a number, the key may
+        keep its old creation time, so that concurrent increments still count: readers ignore increments older than the
+        key."""
         return self.event.time if number_of(value) is None else self.event.since_after_read_and_reset()
 
     def _clear_taken(self) -> None:
@@ -666,7 +670,7 @@ class ElementWrite:
     def _note_taken(self, puts: tuple[int, ...]) -> None:
         """Record that the puts with these ids were removed, so that a late retry of one cannot restore its value."""
         event = self.event
-        # Skip this if the key holds only expired values, because another node may yet extend their TTL.
+        # Record nothing if the key holds only expired values, because another node may yet extend their TTL.
         if event.found.lives or not holds_values(self._record):
             event.taken += puts
             self.changed |= bool(puts) and event.names_taken()

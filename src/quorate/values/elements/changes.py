@@ -43,8 +43,8 @@ EXCHANGE: Final = 5
 """Replace the key's whole value with the string `value`, or delete the key if `value` is None. `Change.name` is empty,
 unless it carries a content type (`string_with_type`). The outcome is the previous string, or None."""
 WITHDRAW: Final = 6
-"""Remove `value` from the source of a move, after the move has copied it. `Change.name` is the element, or `COUNTER`
-for a string. The outcome is 1 if anything was removed, else 0.
+"""Remove `value` from the source key of a move, such as RENAME, after it has been copied to the target key.
+`Change.name` is the element, or `COUNTER` for a string. The outcome is 1 if anything was removed, else 0.
 
 Later increments stay, and so does a different value. But an equal value that was written later is removed too, so
 callers prefer `REMOVE_SEEN`.
@@ -114,7 +114,7 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class VersionRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One version of a member or string, or a range of increments in one actor's *shard* of a counter."""
+    """Identifies removed data: one version of a member or string, or a range of one actor's increments of a counter."""
 
     name: ElementName
     source: Hash

@@ -19,7 +19,7 @@ from quorate.storage.element_types import CHECKPOINTS_MAX, Checkpoint, Element, 
 
 
 def rest_of(amount: int | float, seen: int | float) -> int | float:
-    """The part of a shard's total `amount` that was added after the total was `seen`."""
+    """Return what remains of a shard's total `amount` after a reset that observed the total `seen`."""
     return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
 
 
@@ -67,7 +67,7 @@ def without_expired(elements: Elements, since: int) -> Elements:
 
 
 def oldest_time(element: Element) -> int:
-    """The HLC time of the oldest part of `element` that can expire separately."""
+    """The HLC time of `element` or, if it has checkpoints, of the oldest one, whose increments expire first."""
     value = element.value
     return value.checkpoints[0][1] if type(value) is SumWithReset and value.checkpoints else element.time
 

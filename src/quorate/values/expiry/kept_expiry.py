@@ -27,8 +27,8 @@ class KeptExpiry(NamedTuple):
         return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
-        """The `Sibling.kind` of the new value. `own` is True if a client has set the expiry, and `blind` if the write
-        has no context."""
+        """Encode the count of TTL changes and the flags of the new value as a `Sibling.kind`. `own` is True if a client
+        has set the expiry, and `blind` if the write has no context."""
         if not self.origin:
             return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
         kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)

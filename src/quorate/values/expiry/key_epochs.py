@@ -86,7 +86,8 @@ def has_key_epochs(elements: Elements) -> bool:
 
 
 def boundary_at(time: int) -> Expiry:
-    """The value of a boundary between two key epochs. Its element must have the same HLC `time`."""
+    """Build the value of a marker that separates two key epochs at the HLC `time`. The element that holds it must have
+    that time too."""
     return Expiry(time, time >> LOGICAL_BITS, False, True)
 
 

@@ -29,8 +29,8 @@ ALL_BOUNDARIES_MAX: Final = 64
 """The most epoch boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
 _SKEW_MS: Final = 500
-"""The allowance for clock skew: a value dated up to this long after a loss of contact may have been written before
-it."""
+"""The allowance for clock skew. A value dated up to this long after a replica became unreachable may still have reached
+that replica."""
 _NO_ROOM: Final = (
     "this key keeps too many expired values that another region or an unreachable replica may have extended; try "
     "again later, give it a longer TTL, or replace it with SET or DEL"

@@ -68,8 +68,8 @@ def as_blind(kind: int) -> int:
 
 def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     """`sibling` with an expiry that a client has set. In a merge, this copy wins over the old one."""
-    # An expiry far in the past would get the record purged too soon. So move it up to a recent time that is past even
-    # for the slowest clock.
+    # An expiry far in the past would get the record purged too soon. So raise it to a recent time that has passed even
+    # on the slowest clock.
     if expiry_ms:
         expiry_ms = max(expiry_ms, now_ms - CLOCK_SKEW_MAX_MS)
     changes = sibling.kind // EXPIRY_CHANGED

@@ -34,7 +34,8 @@ _Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 class Index(msgspec.Struct, frozen=True, array_like=True):
     name: _Name
     field: _Name = ""
-    """The field to index, in a Redis hash or a JSON object. In JSON, dots lead into nested objects."""
+    """The field to index, in a Redis hash or a JSON object. For JSON, a dotted path such as a.b names a nested
+    field."""
     type: IndexType = "text"
     attributes: Annotated[tuple[tuple[_Name, _Name], ...], Meta(max_length=ATTRIBUTES_MAX)] = ()
     """For a DynamoDB table, the names and types of the indexed attributes. `field` is then empty."""

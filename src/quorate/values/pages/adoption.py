@@ -26,7 +26,7 @@ from quorate.values.pages.layout import can_be_paged
 from quorate.values.pages.page_set import PageSet
 
 BUILDERS: Final = (1 << MEMBER_BITS) - 2
-"""The member number in the actors of builders. No real member has it."""
+"""The reserved member number in the actor ids that write prebuilt trees. No real member has it."""
 HAS_CHANGED: Final = Code.KEY_CHANGED.value
 
 

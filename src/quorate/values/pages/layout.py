@@ -38,7 +38,8 @@ from quorate.values.pages import tree
 from quorate.values.pages.page_set import ID_BYTES, PageSet, Row
 
 ELEMENT_BYTES: Final = 40
-"""The overhead added to each element's name and value when sizes are summed. Sizes are stored, so do not change it."""
+"""The fixed overhead that each element adds to a collection's size. Records store that size, so do not change this
+number."""
 SCORE_BYTES: Final = 8
 _NEVER_PAGED: Final = (COUNTER, HYPERLOGLOG)
 _SIGN: Final = 1 << 63

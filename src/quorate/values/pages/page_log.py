@@ -100,9 +100,9 @@ class PageLog:
         self.pages: dict[bytes, Entry] = {}
         """Maps the id of a page to the first entry that has it."""
         self.sealed = 0
-        """Entries with numbers below this one are sealed, and will be removed."""
+        """Entries with lower numbers are *sealed*: they are marked for removal."""
         self.needed: dict[bytes, None] = {}
-        """The pages that must be stored before any entry is removed, together with the logged pages below them."""
+        """The pages that must be stored, with their logged descendants, before any entry is removed."""
 
     def add(self, number: int, encoded: bytes, ids: list[bytes]) -> None:
         entry = Entry(number, encoded)

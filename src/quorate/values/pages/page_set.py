@@ -99,7 +99,8 @@ def children_in(encoded: bytes) -> list[bytes]:
 
 
 def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> list[Edit] | None:
-    """The edits that apply `splices` to an encoded page, which then has `count` rows. None if a row cannot be located.
+    """Translate row changes (`splices`) into byte edits of the encoded page. `count` is the new number of rows. None if
+    a row cannot be located.
 
     Patching is used because encoding all rows again would take several times as long, as they are scattered in memory.
     """
@@ -134,7 +135,7 @@ def _only_place(encoded: bytes, part: bytes) -> int:
 
 
 def _patched_at_once(encoded: bytes, edits: list[Edit]) -> bytes:
-    """Like `patched`, with fewer copies. Each edit must lie before the previous one."""
+    """Apply `edits` with fewer copies than `patched` makes. They must be sorted by descending offset."""
     parts, kept_end = [], len(encoded)
     for begin, end, new in edits:
         parts.append(encoded[end:kept_end])
@@ -185,7 +186,8 @@ class PageSet:
         self.made: dict[bytes, Made] = {}
         """The new pages, by id."""
         self.replaced: list[bytes] = []
-        """The ids of stored pages of which a changed copy was made. They will probably not be read again."""
+        """The ids of stored pages that this operation has replaced with changed copies. They will probably not be read
+        again."""
         self.sources: dict[bytes, None] = {}
         """The roots of the stored trees that the new pages build on."""
         self.shown: list[bytes] = []
@@ -203,7 +205,8 @@ class PageSet:
         self.requires_steps = False
         """If true, a `conflicts=none` write of many members raises `NeedsSteps` unless it was precomputed."""
         self.selections: Selections | None = None
-        """Filtered trees (`selections`) prepared for this operation. None if it must compute them inline."""
+        """The filtered copies of trees (`selections`) that were computed in advance for this operation. If None, the
+        operation computes them itself, without yielding."""
         self.is_cold: Callable[[bytes], bool] | None = None
         """If set, returns True for a page that must be read from a slow disk. Such a page counts as missing until it is
         in `warmed`."""

@@ -27,7 +27,8 @@ from quorate.values.pages.page_set import PageSet, Row, Rows, Selected
 _NEVER: Final = 1 << 64
 _BYTES_PER_STEP: Final = 1 << 18
 BEING_SELECTED: Final = Code.PREPARING.value
-"""The error for a write whose selection is not ready in time. The pass continues, so a retry can succeed."""
+"""The error for a write that times out while the collection is being filtered. Filtering continues, so a retry can
+succeed."""
 
 
 class Selection(NamedTuple):
@@ -36,7 +37,8 @@ class Selection(NamedTuple):
     since: int = 0
     before: int = _NEVER
     sums_beside: Actor = 0
-    """If set, select the members with a counter shard of any actor but this one. The result has no index by score."""
+    """If set, select the members that an actor other than this one has incremented. The result has no index by
+    score."""
     seen: tuple[Dot, ...] | None = None
     """A version vector. If set, select the elements that it does not cover. If `sums_beside` is set too, select instead
     the counter shards that it does cover."""
@@ -106,8 +108,8 @@ def selected(pages: PageSet, top: Element, selection: Selection) -> Element | No
 
 
 def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
-    """Select the counter shards of all actors but `actor`. The `Selection` is the same for every actor that has no
-    shards, so a retry under a new actor can reuse the cached result."""
+    """Build the filter for the counter shards of all actors but `actor`. All actors without shards get an equal filter,
+    so a retry under a new actor can reuse the cached result."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
@@ -132,8 +134,8 @@ def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selec
 def selecting(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
-    """Filter the tree `top` into `edit`, in steps. If `source` is given, `edit` starts as the result for that older
-    tree.
+    """Filter the tree `top` into `edit`, in steps. If `source` is an older version of the tree, `edit` must hold its
+    filtered copy, and only the differences are read.
 
     A step that lacks pages yields the error, and is then repeated.
     """

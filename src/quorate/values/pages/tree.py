@@ -26,7 +26,7 @@ _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
 """A parent page repeats its children's keys, so it gets fewer children if the keys are longer than this. The extra 8
 bytes allow for a score in the key."""
 _FEW_EDITS: Final = 128
-"""With at most this many edits, `_edited_page` is tried first."""
+"""The most edits for which the fast path, `_edited_page`, is tried."""
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 
@@ -42,7 +42,8 @@ def ends_page(level: int, row: Row, fanout: int) -> bool:
 
 
 def _place_of(rows: Rows, key: bytes, low: int, high: int) -> int:
-    """Like `bisect_left`, which compares each key twice. The cast keeps compiled code from unpacking whole rows."""
+    """Find the index of `key` by binary search. `bisect_left` would compare each key twice. The cast keeps compiled
+    code from unpacking whole rows."""
     keyed = cast("list[tuple[bytes, ...]]", rows)
     while low < high:
         middle = (low + high) >> 1
@@ -247,8 +248,9 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
 def _edited_page(
     pages: PageSet, above: Row, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
 ) -> Rows | None:
-    """The fast path: apply the edits of the sorted `keys` below the row `above`, and return the rows that replace it.
-    Returns None if pages must be joined. For the root, `above` holds only a page id, and so does a result of one row.
+    """Apply the edits of the sorted `keys` to the subtree that the parent row `above` refers to. Returns the parent
+    rows that replace `above`. This fast path returns None if pages must be joined. The root has no parent, so its
+    `above` is a dummy row with only the page id. A result of one row is then a dummy too.
     """
     page = above[1]
     rows, level = pages.get(page), LEAF - page[0]

@@ -23,7 +23,7 @@ ENDED: Final = (
 FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
-"""The `age_ms` that marks a retry from the old client (release 2), which sends no age. It exceeds all real ages.
+"""The placeholder `age_ms` for a retry from a release 2 client, which sends no age. It exceeds all real ages.
 
 Such a retry is treated as recent, not as of unknown age. That release's importer flags every row as a retry, and could
 otherwise never overwrite a key that was written twice before the node started.

@@ -32,8 +32,8 @@ from quorate.values.versions.contexts import client_context, context_of, with_sh
 
 
 def got(record: Record | None, name: int, now_ms: int, shows: bool = False) -> GetResult:
-    """The get result for `record`. `name` is the key's hash. With `shows`, the context lists which siblings were
-    read."""
+    """Build the result of a get of `record`. `name` is the key's hash. If `shows` is set, the context lists the
+    siblings that the client receives."""
     if record is None:
         return GetResult(Context({}, 0, name), [])
     if not record.elements:
@@ -68,7 +68,8 @@ def context_with_totals(record: Record, name: int, shows: bool) -> Context:
 
 
 def written_context(record: Record | None, name: int) -> Context:
-    """The context to return after a write to a counter or collection. Only for a counter does it include totals."""
+    """The context to return after a write to a counter or collection. It includes each actor's total only for a
+    counter."""
     if record is None:
         return context_of(record, name)
     is_counter = bool(record.elements) and record.elements[-1].name <= COUNTER

@@ -83,10 +83,11 @@ def conflict_report(
     held: Record,
     known_before: VersionVector | None = None,
 ) -> Told | None:
-    """What a replica reports to the writer of `own` after merging it into its record `held`, or None if nothing.
+    """Build the conflict report that a replica sends after merging the write `own` into its record `held`. Returns None
+    if there is no conflict.
 
-    `flags` are the write's, and `body` is `held`, encoded. `known_before` is the replica's clock from before the put
-    first reached it, or None if that is unknown.
+    `flags` are the flags of the write, and `body` is the encoding of `held`. `known_before` is the replica's clock from
+    before the put first reached it, or None if that is unknown.
     """
     if flags & FLAG_CHANGES_ELEMENTS:
         return None if merged is own and not _drops_ttl(own, held) else (context_of(merged), body)

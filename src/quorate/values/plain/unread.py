@@ -86,8 +86,8 @@ def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int
 def context_after_put(record: Record, seen: VersionVector, own: Sibling | None, name: int, since: int) -> Context:
     """The context to return from a put, with the counter resets that the next put must keep (`values.crdt.sums`).
 
-    If the client's context had `since`, the clock covers the expired values as well as their boundary. If it covered
-    only the boundary, the next put would remove that alone, and the expired values would reappear.
+    If the put kept expired values (`since` is not 0), the returned clock covers both them and the boundary that marks
+    them as expired. Otherwise the next put would remove only the boundary, and the values would reappear.
     """
     unread = [one for one in strings_before(record, since) if one.counter <= seen.get(one.actor, 0)]
     context = context_after(without_strings(record, unread), seen, own, name)
@@ -102,7 +102,8 @@ def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules:
     """The `expired` elements that a put keeps, with the boundaries between their key epochs. Raises `CallerError` if
     too many must stay.
 
-    If there are many epochs, old ones are dropped here. Other writes drop them only when the key has expired.
+    If there are many epochs, old ones are dropped here. Other kinds of write drop old epochs only when the key has
+    expired.
     """
     times = sorted([element.time for element in expired])
     after = {

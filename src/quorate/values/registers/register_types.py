@@ -50,7 +50,7 @@ class Sender(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class RegisterHead(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The start of an encoded `Register`, with its value left undecoded."""
+    """The first fields of a `Register`, for reading its ballot and operation ids without decoding its value."""
 
     clock: msgspec.Raw
     siblings: msgspec.Raw

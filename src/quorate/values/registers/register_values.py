@@ -1,7 +1,7 @@
 """Applies requests in order to a *register*, a `conflicts=none` key, without any IO. Proposers and transactions use it.
 
 A register has no concurrent versions, so every write replaces the whole value and has an exact outcome. Each version
-still gets a dot. No later proposal reuses the actor of an undecided one, so a context matches exactly one state.
+still gets a dot. The actor of an undecided proposal is never reused, so a context matches exactly one state.
 
 Expiry is a write too: the first request that finds the value expired deletes it. So a node whose clock is behind cannot
 bring the value back.
@@ -123,8 +123,8 @@ class RegisterValue:
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
         self._checked: Record | None = None
         self._checked_ms = 0
-        """The record and the time of the last check for expiry. They let a repeated check be skipped, since it is slow
-        for collections."""
+        """The record that was last checked for expiry, and the time of that check. Checking a collection is slow, so an
+        identical check is skipped."""
         self.dot: Dot | None = None
         """The dot of the latest write; None if no request has changed the value."""
 
@@ -177,12 +177,14 @@ class RegisterValue:
         return self._completions.earlier(delivery)
 
     def can_complete(self, result: PutResult) -> bool:
-        """False if `complete` would store only that the write was done, and not its reply."""
+        """True if the register has room for the reply `result`. Otherwise `complete` records only that the write was
+        done."""
         assert self._completions is not None
         return self._completions.can_store(result)
 
     def complete(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
-        """Store the reply to a forwarded write for which `earlier` has returned None."""
+        """Store the reply to a forwarded write that has just run, so that a resend gets the same reply. Call `earlier`
+        first."""
         assert self._completions is not None
         if self.record is None:
             self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
@@ -345,7 +347,7 @@ class RegisterValue:
 
 
 def _is_client_request(request: Request) -> bool:
-    """False for an internal no-op write, which is flagged as a retry but has no operation id. Otherwise True.
+    """True unless `request` is an internal no-op write, which is flagged as a retry but has no operation id.
 
     Such a write only settles earlier, undecided writes, so it must not delete the key as expired.
     """

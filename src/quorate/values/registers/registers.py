@@ -79,7 +79,7 @@ def prune_clock(record: Record) -> Record:
         if isinstance(element.value, Paged):
             standing.update([writer[0] for writer in element.value.writers])
     later: dict[int, int] = {}
-    """For each member, how many of its actors the loop below has visited. The loop goes from newest to oldest."""
+    """For each member, the number of its actors that are newer than the one being visited."""
     places: list[tuple[int, Actor]] = []
     for actor in sorted(clock, reverse=True):
         member = member_of(actor)

@@ -191,13 +191,16 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if not result.done:
         return REFUSED
     if value.dot is None:
-        # Create a version even if nothing changed. A Paxos retry looks for it, to learn whether this commit succeeded.
+        # Create a version even if nothing changed, so that a retried Paxos round can tell whether this commit
+        # succeeded.
         value.advance()
     _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
 
 
 def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
+    """Return `COMMITTED`, `ABORTED` or `OPEN` for the transaction whose primary key is `value`. Any step but `CHECK`
+    aborts an open transaction."""
     if has_commit_record(value.pending, step.transaction):
         return COMMITTED
     record, expected = value.record, (request.context or EMPTY_CONTEXT).clock

@@ -32,9 +32,10 @@ GUARD: Final = 2
 """Store an intent that writes nothing, for a key that was only read."""
 COMMIT: Final = 3
 CHECK: Final = 4
-"""Ask the primary for the verdict. The put's context is the version that the commit expects."""
+"""Ask the primary key whether the transaction is committed, aborted or still open. The put's context is the version
+that the commit expects."""
 ABORT: Final = 5
-"""Ask the primary for the verdict, and abort the transaction if it is still open."""
+"""Like `CHECK`, but abort the transaction if it is still open."""
 CONCLUDE: Final = 6
 """An `ABORT` by the transaction's own coordinator, whose `COMMIT` got no answer."""
 APPLY: Final = 7
@@ -87,7 +88,8 @@ def is_ordinary(step: Step | None) -> bool:
 
 
 def is_repeatable(step: Step | None) -> bool:
-    """True if a put from `label` with this step is safe to resend, because a repeat gets the first attempt's reply."""
+    """True if a put with this step is safe to resend once `Transactions.label` has numbered it. A resend then gets the
+    first attempt's reply."""
     return step is None or step.action in (WRITE, COMMIT_ALL, RUN, RUN_BATCH)
 
 
@@ -165,7 +167,8 @@ class Watch(Protocol):
     """Reports a change of one key."""
 
     def wait(self, seen: Context, since_ms: int) -> None:
-        """Call the watch's `wake` once, when the key is newer than `seen`. The call may be lost, or be spurious.
+        """Request one call of the `wake` callback when the key becomes newer than `seen`. That call may be lost or
+        spurious.
 
         Watches with a nonzero `since_ms` form a queue, oldest first. The next is woken only when the previous one has
         called `wait` again, or `close`.
@@ -175,8 +178,8 @@ class Watch(Protocol):
 
 
 class LeaderKeys(Protocol):
-    """The keys of a replica group, as a program (a whole transaction) sees them while it runs at the leader. After any
-    failure other than a caller's error, the program's result and writes are discarded."""
+    """Gives a *program*, a whole transaction that runs at a replica group's leader, access to that group's keys. After
+    any failure other than a caller's error, the program's result and writes are discarded."""
 
     def wall_ms(self) -> int: ...
 
@@ -232,14 +235,16 @@ class Transactions(Protocol):
     def label_batch(
         self, group: Group, slot: int, batch: Batch, uses: Sequence[tuple[KeyName, bool]], waits: bool
     ) -> tuple[PutRequest, Callable[[], None]]:
-        """Build and `label` the put that carries a batch to the leader. No other unanswered batch may have this `slot`.
+        """Build the put that carries a batch to the leader, numbered as by `label`. No other unanswered batch may have
+        this `slot`.
 
-        `uses` has each program's first key, and whether the program may write. A batch that `waits` is one blocked pop.
+        `uses` lists each program's first key, and whether it may write. `waits` is True if the batch is a single
+        blocking pop.
         """
 
     def label_program(self, key: KeyName, program: bytes) -> tuple[PutRequest, Callable[[], None]]:
-        """Build and `label` the put that carries a program to the leader of its first key. If that put succeeds, its
-        only outcome is the program's result."""
+        """Build the put that carries a program to the leader of its first key, numbered as by `label`. If that put
+        succeeds, its only outcome is the program's result."""
 
     def serve_programs(self, run: RunProgram) -> None: ...
 
@@ -265,7 +270,7 @@ class Transactions(Protocol):
         """Number `request`, so that its retries count as one write. Call the returned function after the last retry."""
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
-        """Return a put that finds out whether `labelled`, a put from `label`, was applied.
+        """Build a put that checks whether the earlier put `labelled` was applied. `label` must have numbered that put.
 
         If so, its result has `done` set. If not, it ensures that `labelled` never runs. To repeat the question, call
         this method with the returned put.
@@ -275,7 +280,8 @@ class Transactions(Protocol):
         """Return the id that changes whenever the bucket is deleted or replaced (`metadata.bucket_epochs`)."""
 
     def completion_records_last_ms(self) -> int:
-        """Return how long the reply to a put from `label` is sure to stay stored, even if its key is deleted."""
+        """Return the minimum time for which the reply to a numbered put (`label`) stays stored, even if its key is
+        deleted."""
 
     def builder(self) -> Builder | None:
         """Return the builder that writes large collections in steps, or None if this node does not split them into

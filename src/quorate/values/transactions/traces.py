@@ -19,7 +19,8 @@ from quorate.base.ranges import COUNT_MAX, Bucket, Count
 from quorate.values.intent_types import Pending, Trace
 
 TRACED_BUCKETS_MAX: Final = 1_000
-"""Maximum number of buckets that one node notes. With more, the node assumes that every bucket has traces."""
+"""The most buckets with traces that one node tracks individually. With more, the node assumes that every bucket has
+traces."""
 
 # The bits of a trace. `values.registers.registers` uses a third bit of the same byte for another purpose.
 WRITTEN: Final = 1
@@ -38,8 +39,8 @@ class Traces(msgspec.Struct, frozen=True, array_like=True):
     """Every bucket whose epoch (`metadata.bucket_epochs`) is below this number is assumed to have all kinds of
     traces."""
     emptied: Count = 0
-    """Set only in replies: a ring version at which the sender had lost its disk
-    (`node.consistent.transactions.emptied_check`); 0 if it has not."""
+    """A ring version at which the sender had lost its disk, or 0 (`node.consistent.transactions.emptied_check`). It is
+    set only in replies."""
 
 
 UNKNOWN_TRACES: Final = Traces({}, COUNT_MAX)

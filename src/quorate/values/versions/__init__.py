@@ -1,4 +1,4 @@
-"""Versions on a full node: `dynamo.versions`, extended by collections, expiry and the detection of retried writes.
+"""Extends the paper's versioning (`dynamo.versions`) with collections, expiry and the detection of retried writes.
 
 Read `algebra` first, then `replica.new_versions`. Invariants:
 

@@ -132,8 +132,8 @@ def update(
                 continue
             if sibling.time >= time:
                 time = min(sibling.time + 1, TIME_MAX)
-            # Take over the ids that the replaced sibling has ended. Put them first, because a full list drops its first
-            # entries and the context's ids are newer.
+            # Inherit the replaced sibling's list of overwritten operations. Put its ids first, because a full list
+            # drops its first entries and the context's ids are newer.
             ended = sibling.ended + ended
             if kind == TOMBSTONE and sibling.operation:
                 deleted = (*deleted, sibling.operation)[-ENDED_MAX:]
@@ -214,7 +214,7 @@ def resolve_last_write_wins(record: Record, keeps_losers: bool = False) -> Recor
     sent: siblings whose operation ids are still needed then stay, flagged as `losers`.
     """
     siblings = record.siblings
-    # Only losers remain, because a write to the collection has removed the winning sibling. Drop them too.
+    # A write to the collection has removed the winning sibling, so drop the siblings that lost to it too.
     if record.elements and siblings and all(map(is_loser, siblings)):
         return Record(record.clock, [], record.elements)
     if len(siblings) < 2:

@@ -45,8 +45,8 @@ _OPERATION_PREFIX: Final = 0x7A11EE
 
 
 def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
-    """The sort key for copies of one value. They are ordered by how often their expiry was changed (`kind`), then by
-    the later expiry."""
+    """The sort key for copies of one value: first the count of TTL changes (`kind`), then the expiry, with "never"
+    last."""
     return (sibling.kind, sibling.expiry_ms == 0, sibling.expiry_ms)
 
 
@@ -115,8 +115,8 @@ def as_listed(names: list[int]) -> list[int]:
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
-    """The names (hashes) of the puts in `siblings` that may still be attempted again. A write that has read these
-    siblings must list them in its `ended`."""
+    """Return hashes that identify the puts in `siblings` that may still be retried. A write that has read these
+    siblings must list the hashes in its `ended`, so that readers ignore such retries."""
     names = []
     for one in siblings:
         if one.operation and not is_derived(one.operation):

@@ -49,7 +49,8 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
 
 
 def client_context(record: Record, key_hash: int) -> Context:
-    """`context_of`, plus the actors and operation ids of the siblings, for a client of an always-writable bucket."""
+    """Build the context for a client of an always-writable bucket. It extends `context_of` with the actors and
+    operation ids of the siblings."""
     siblings, clock = record.siblings, record.clock
     if len(siblings) != 1 or record.elements:
         return with_shown(context_of(record, key_hash), siblings)

@@ -44,8 +44,7 @@ counter."""
 
 _CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
 _PER_MS: Final = 1_024
-"""Converts a time into a count of TTL changes, at this many per millisecond. Counter keys use the time as their
-count."""
+"""The TTL changes that one millisecond is worth when a time is used as the count of changes (`next_change`)."""
 _NEVER_MS: Final = 1 << 43
 """Stands for "never expires" in `next_change`. Real expiries are capped just below it."""
 
@@ -55,7 +54,7 @@ class Stamp(NamedTuple):
     written, not at which their TTLs changed."""
 
     changed_on: int = 0
-    """The time of the latest edit whose expiry was changed; 0: none."""
+    """When the newest edited value that has had its TTL changed was written, or 0 if there is no such value."""
     floor: int = 0
     """TTL changes of values older than this HLC time may have been lost in a merge; 0: none was lost."""
 
@@ -92,8 +91,8 @@ def stamp_to_write(value: Sibling) -> Stamp | None:
 
 
 def may_get_earlier_change(value: Sibling) -> bool:
-    """True if another replica may hold a TTL change that this one has lost, and that would override the expiry of
-    `value`."""
+    """True if another replica may hold a TTL change that a merge has dropped here, and that would override the expiry
+    of `value`."""
     stamp = stamp_to_write(value)
     return stamp is not None and stamp.changed_on < stamp.floor
 

@@ -29,8 +29,7 @@ class _Entry(NamedTuple):
     first_ms: int
     last_ms: int
     absent: frozenset[int]
-    """The lost member, and all other members that were unreachable at that time. The lost member may hold hints for
-    them."""
+    """The member that became unreachable, and all others that were unreachable then, for which it may hold hints."""
     monotonic_ms: float
     earlier_contact_ms: float
 

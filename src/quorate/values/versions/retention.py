@@ -64,8 +64,8 @@ def is_full(record: Record | None, rules: Rules) -> bool:
 
 
 def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int, ...]:
-    """The entries of the long list `ended` that a new write keeps. The time is dropped once no old attempt can arrive,
-    which lets `attempts.latest_of` shorten the list."""
+    """Return the entries of `ended` that a new write must keep. The timestamp of the last retry is dropped once no old
+    attempt can arrive, which lets `attempts.latest_of` shorten the list."""
     if _may_be_held_back(rules):
         return ended
     times = [entry for entry in ended if is_time(entry)]

@@ -11,8 +11,8 @@ from typing import Final
 from quorate.values.versions.lost_contacts import Loss
 
 EXPIRED_KEPT_MS: Final = 600_000
-"""How long a collection's expired contents stay beside newer ones if all replicas are reachable, in case another node
-has extended their TTL (`values.expiry.key_epochs`)."""
+"""How long a recreated collection keeps its expired members, in case another node has extended their TTL
+(`values.expiry.key_epochs`). They stay longer while a replica is unreachable."""
 SUPERSEDED_KEPT_MS: Final = 10_000
 """How long a collection keeps expired elements once the key has been recreated and has expired again. It equals the
 timeout of a write to another region."""

@@ -1,4 +1,4 @@
-"""Evaluates bound conditions and projections on an item."""
+"""Evaluates conditions and projections on an item. Their placeholders must already be replaced (`binding`)."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def holds(condition: Node, item: Item) -> bool:
 
 
 def holds_in_steps(condition: Node, item: Item) -> Divided[bool]:
-    """Like `holds`, with one comparison in each step, because each can take as long as a pass over the whole item."""
+    """Evaluate the condition, and yield before each comparison, because one comparison may scan the whole item."""
     assert isinstance(condition, Call), "a condition is an operator or a function"
     name, operands = condition.name, condition.operands
     if name == "NOT":
@@ -137,7 +137,7 @@ def project(item: Item, paths: Sequence[Path]) -> Item:
 
 
 def project_flat(item: Item, paths: Sequence[Path]) -> Item:
-    """The values at these paths, each as a top-level attribute. PartiQL selects in this way."""
+    """Return the values at these paths as top-level attributes, as a PartiQL SELECT does."""
     return {flat_name(path): value for path in paths if (value := find(item, path.parts)) is not None}
 
 

@@ -1,7 +1,7 @@
 """Parses expressions into trees. Placeholders are not replaced here, so one cached tree serves all requests with the
 same text. Size, operators and nesting are bounded before parsing.
 
-The parser is not generated, because its errors must quote the neighbouring tokens as DynamoDB's do.
+A parser generator would not do, because errors must quote the neighbouring tokens as DynamoDB's do.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class _Parser:
         self._tokens = [*[match[0] for match in self._matches], _END]
         self._position = 0
         self._last_parenthesised: Node | None = None
-        """The tree inside the last closed parentheses. It is kept to detect redundant ones."""
+        """The tree inside the last closed parentheses. It is kept to detect redundant parentheses."""
         _check_bounds(self._tokens)
 
     def expect_end(self, parsed: T) -> T:

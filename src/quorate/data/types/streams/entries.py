@@ -11,7 +11,8 @@ from quorate.data import events
 from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
 
 _BLOCK: Final = 100
-"""An approximate trim removes multiples of this, as Redis does by default. So most appends remove nothing."""
+"""An approximate trim removes entries in multiples of this number, as Redis does by default. So most appends remove
+nothing."""
 _NOT_GREATER: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 
 

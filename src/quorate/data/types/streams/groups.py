@@ -177,7 +177,7 @@ def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledg
 
 
 def take_back(stream: Stream, name: bytes, delivery: Delivery) -> Divided[None]:
-    """Undo `deliver`. If the group has moved on, or is absent, the entries stay as they are."""
+    """Undo `deliver`. This does nothing if the group has delivered further entries since, or no longer exists."""
     if stream.group(name) != delivery.after:
         return
     if all((yield from each(delivery.entries, lambda entry: stream.pending(name, entry[0]) == delivery.pending))):

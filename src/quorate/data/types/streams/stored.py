@@ -100,7 +100,7 @@ class Stream:
 
     def __init__(self, members: Members, now_ms: int) -> None:
         self.effects: list[bytes] = []
-        """The effects for `data.events` that `changes` does not show."""
+        """The keyspace events (`data.events`) that cannot be derived from `changes`, such as a trim."""
         self._members = members
         self._changed: dict[bytes, bytes | None] = {}
         self.now_ms = now_ms
