@@ -86,7 +86,7 @@ async def write(bucket: quorate.aio.Bucket, key: str, acks: list[float]) -> None
 
 
 def outage(acks: list[float], from_s: float, until_s: float = 0.0) -> float:
-    """The longest time without an acknowledgement."""
+    """Return the longest time without an acknowledgement between `from_s` and `until_s`."""
     until_s = until_s or from_s + AFTER_S
     times = [from_s, *[ack for ack in acks if from_s < ack < until_s], until_s]
     return max(later - earlier for earlier, later in pairwise(times))

@@ -41,7 +41,7 @@ Window = dict[str, Any]
 VALUE_BYTES = 200
 SAMPLE = 300
 CALM_S = 4.0
-"""The pause between two steps, so that no second of the report covers both."""
+"""The pause between two steps, so that no one-second window of the report covers both."""
 
 
 class ChangingCluster:
@@ -55,7 +55,7 @@ class ChangingCluster:
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, until: str = "ready") -> None:
-        """Start a node and wait for its event."""
+        """Start the node `name`, and wait until it prints the event `until`."""
         with (self.plan.path / f"{name}.log").open("ab") as log:
             process = subprocess.Popen(self._commands[name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
         self._processes[name] = process

@@ -38,7 +38,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=60, help="duration of the overload")
     seconds = parser.parse_args().seconds
     with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "data", 3, as_redis=True) as nodes:
-        asyncio.run(offer(nodes, PEAK_S, 0))  # Elects the leader, and warms it up.
+        asyncio.run(offer(nodes, PEAK_S, 0))  # This first run elects the leader and warms it up.
         peak = served(asyncio.run(offer(nodes, PEAK_S, 0)), PEAK_S)
         before = takeovers(nodes)
         goodput = served(asyncio.run(offer(nodes, seconds, 2 * peak)), seconds)

@@ -35,7 +35,7 @@ from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 
 PREPARATION_S = 2
-"""The load generator starts, writes its keys and warms up before it measures."""
+"""The seconds that the load generator needs to start, write its keys and warm up before it measures."""
 WAIT_S_MAX = 3_600
 
 

@@ -39,7 +39,7 @@ CACHE_BYTES = 24 * MIB
 
 
 class Disk(ctypes.Structure):
-    """The state of `slow_disk.c`, which all nodes share."""
+    """The read delay and counters of the simulated disk (`slow_disk.c`), in memory that all nodes share."""
 
     _fields_ = [(name, ctypes.c_int64) for name in ("delay_us", "reads", "bytes", "loop_reads")]
 

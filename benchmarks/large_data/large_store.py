@@ -162,7 +162,8 @@ class Scenarios:
         uvloop.run(self._wait(_after(2), [Clients(CLIENTS, self._options.keys, float("inf"), nodes=nodes)]))
 
     def _measure(self, name: str, is_done: Callable[[], object], cold: Clients | None = None) -> float:
-        """Report the time until `is_done`, and return the rate that the `cold` clients have reached."""
+        """Print the time and cost until `is_done()`, and return the request rate of the `cold` clients, which read
+        random keys."""
         cluster, options, disk = self._cluster, self._options, self._cluster.disk
         if cold is None and options.rate:
             cold = Clients(CLIENTS, options.keys, options.rate, nodes=(1, 2))  # The third node may be starting.

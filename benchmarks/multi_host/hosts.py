@@ -103,7 +103,7 @@ class Hosts:
         eventually(self._repaired)
 
     def _repaired(self) -> bool:
-        """Run a repair. It can fail while nodes that have just started are still connecting."""
+        """Run a repair, and return whether it succeeded. It can fail while newly started nodes are still connecting."""
         try:
             self.run("repair")
         except QuorateError:
@@ -154,7 +154,8 @@ def wrong_samples(hosts: Hosts) -> int:
 
 @contextmanager
 def step(hosts: Hosts, name: str, *, empty: bool = False) -> Iterator[None]:
-    """Run one step, wait until the replicas have converged, and check the sample keys, if any."""
+    """Time the block as one step, wait until the replicas have converged, and check the sample keys unless the cluster
+    is `empty`."""
     began = time.monotonic()
     yield
     hosts.wait()
@@ -228,7 +229,7 @@ def run_lifecycle(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
 
 
 def checked_load(hosts: Hosts, rate: int, seconds: int) -> Load:
-    """Run clients that check their reads, in a separate bucket."""
+    """Start a load that checks each read against the acknowledged writes, in a separate bucket."""
     figures = ("--rate", str(rate), "--seconds", str(seconds), "--keys", "2000", "--bucket", "other")
     return Load(hosts.node(), "--workload", "mixed", "--check", *figures)
 

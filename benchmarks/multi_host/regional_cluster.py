@@ -118,7 +118,7 @@ def count_differing(stores: Sequence[Iterator[tuple[bytes, int]]]) -> int:
 
 
 class RegionalLoad:
-    """A `quorate bench` in each region at the same time, which uses the nodes of its region."""
+    """Runs one `quorate bench` in each region at the same time. Each uses only the nodes of its own region."""
 
     def __init__(self, cluster: RegionalCluster, regions: Sequence[str], bucket: str, *options: str) -> None:
         """Start the load generators. Each region uses its own bucket, whose name begins with `bucket`."""

@@ -103,7 +103,7 @@ def speed(bench: Bench) -> None:
 
 
 def lags_ms(cluster: RegionalCluster, source: str, target: str, delay_ms: float, count: int) -> Iterator[float]:
-    """For each of `count` markers, the time from the start of its put in `source` until `target` can read it."""
+    """Put `count` keys in the region `source`, and yield for each the time until the region `target` can read it."""
     with cluster.client(source) as here, cluster.client(target) as there:
         writer, reader = here.bucket("markers"), there.bucket("markers")
         for number in range(count):

@@ -76,7 +76,8 @@ IDLE_WAIT_S: Final = 5
 WINDOW_S: Final = 15
 LEVEL_WINDOWS: Final = 3
 LEVEL_GAIN: Final = 1.05
-"""Warm-up is over when the median rate of the last windows is below this multiple of that of the windows before."""
+"""Warm-up ends when the median rate of the last `LEVEL_WINDOWS` windows exceeds that of the windows before by less than
+this factor."""
 
 
 def main() -> None:

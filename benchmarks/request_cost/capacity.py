@@ -42,7 +42,7 @@ LARGE_RATE = 1_000
 SETTLES_S = 0.15
 """A pause before each measurement, in which the nodes finish the previous one and accept the new connections."""
 MIX_FACTOR = 1.15
-"""The factor by which a mix of SETs and GETs costs more than the average of both, measured with half of each."""
+"""A mix of SETs and GETs costs this many times the average of pure SETs and pure GETs. Measured with half of each."""
 ERROR_MAX = 0.3
 BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "conflicts=none": {"conflicts": "none"}}
 SHARES_OF_PEAK = {"a tenth": 0.1, "half": 0.5}

@@ -141,8 +141,8 @@ def measure(size: int, depth: int, folder: Path) -> None:
 def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
     """Write every key through each of its coordinators, and then freeze the nodes' clocks.
 
-    While the clocks ran, the node under callgrind looked slow, so reads would avoid it. These writes take no time on
-    the frozen clocks, so a few ticks later all peers have the same estimated latency.
+    While the clocks run, the node under callgrind looks slow, so reads would avoid it. These writes take no time on the
+    frozen clocks, which makes the latency estimates of all peers equal a few ticks later.
     """
     # Send the first writes while the clocks still run, because a new cluster may need its timers for them.
     for client, sent in zip(clients, loads[0][0], strict=True):

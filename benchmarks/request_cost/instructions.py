@@ -157,7 +157,8 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
         redis, python, apart = Client(sockets[:1]), Client(sockets[1:2]), Client(sockets[2:])
         redis.wait_connected()
         set_clocks(folder, COUNT_RATE)
-        # Wait until the clocks have stopped. After a tick under load, a node would time only a sample of its requests.
+        # Wait until the clocks have stopped. If a periodic tick ran under load, the node would switch to timing only a
+        # sample of its requests, which changes the count.
         time.sleep(2)
         python.exchange([("KV.CLUSTER", "UNORDERED")])
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)

@@ -1,4 +1,4 @@
-"""A cluster of any installed release. It uses only the command line, so each release writes its own formats."""
+"""Runs a cluster with any installed release, through its command line, so that each release writes its own formats."""
 
 from __future__ import annotations
 

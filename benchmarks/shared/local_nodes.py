@@ -173,7 +173,7 @@ class Load:
         return self._process.pid
 
     def finish(self) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-        """Wait for the end. Return the results of the whole phase, and those of each window."""
+        """Wait until the load generator exits. Return its overall results, and those of each time window."""
         out, err = self._process.communicate()
         if self._process.returncode != 0:
             raise SystemExit(f"the load failed: {err.decode()}")

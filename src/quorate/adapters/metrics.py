@@ -26,6 +26,8 @@ _BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
 
 
 class Facts(msgspec.Struct, frozen=True):
+    """The state of a node, gathered once for each scrape. The metrics read their values from it."""
+
     report: dict[str, Any]
     """The node's report about itself, as `quorate status` shows it."""
     measures: Measures

@@ -79,7 +79,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
         "sim": ("", "Simulate clusters under faults, and check the results."),
     },
 }
-"""The commands by task, as `--help` lists them."""
+"""The commands, grouped by task as `--help` lists them."""
 
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
 """Maps each command to its module in this package and its one-line help. The module defines `<command>_command`.

@@ -59,7 +59,7 @@ CACHE_BYTES_MIN: Final = 24 * MIB
 CACHE_BYTES_DEFAULT_MIN: Final = 96 * MIB
 CACHE_BYTES_DEFAULT_MAX: Final = 768 * MIB
 CACHE_MEMORY_SHARE: Final = 24
-"""By default, the caches get this fraction of the memory (1/24), so three nodes on one machine use an eighth."""
+"""By default, the caches get the machine's memory divided by this number, so three nodes together use an eighth."""
 
 
 class NodeConfiguration(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

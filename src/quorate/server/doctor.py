@@ -256,7 +256,7 @@ def _sync_ms(folder: Path) -> float:
 
 
 class Peer(NamedTuple):
-    """The status that the node at `address` reports."""
+    """The result of contacting the node at `address`: its cluster and clock, or why it did not respond."""
 
     address: str
     fault: str

@@ -1,13 +1,13 @@
-"""One node process, from its configuration to its exit code. This is the only module that knows all parts.
+"""Runs a node as a process, from reading its configuration to its exit code. Only this module imports all parts.
 
 Start: lock the data directory, determine the identity (a joining node waits for it), and bind the ports. Only then
 write anything: open the store, build the node, serve, and emit "ready". A refused start prints one line with the cause
 and the next step, exits with code 1, and leaves nothing half created.
 
-Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): turn unready, stop popping, and hand over the leads.
-Then stop accepting clients, finish requests in flight for at most `DRAIN_MS`, finish those that peers have forwarded,
-cancel all timers, and close the store cleanly. A second signal ends the process immediately, which the store survives
-like any crash.
+Stop (SIGTERM, SIGINT, or the end of stdin with `--attached`): report not ready, stop serving pops such as BLPOP, and
+hand over the leadership of replica groups. Then stop accepting clients, finish requests in flight for at most
+`DRAIN_MS`, finish those that peers have forwarded, cancel all timers, and close the store cleanly. A second signal ends
+the process immediately, which the store survives like any crash.
 
 A node that is no longer a member stops automatically. If it has handed over all its data, its directory is retired, and
 the exit code is 0. If it was removed, or another process runs as the same node, the exit code is 1.
@@ -115,7 +115,7 @@ def run_node(
     """Run one node in the foreground until it is stopped; returns the exit code.
 
     `attached`: also stop when stdin ends, so that the node does not outlive its parent, and report changes of the
-    connected peers on stdout. `wrap_engine` and `clock` let trials observe the store and skew the time. `supervised`:
+    connected peers on stdout. `wrap_engine` and `clock` let tests observe the store and skew the time. `supervised`:
     the parent handles clients' requests about local nodes (see `supervision`). `load` reads the configuration file
     again; None if there is no file.
     """
@@ -155,7 +155,7 @@ class NodeProcess:
     supervised: bool
     load: Callable[[], NodeConfiguration] | None
     healing: StoreHealing | None
-    """The healer of a damaged store, which outlives restarts of the node. None with the memory engine."""
+    """Detects and repairs damage to the store, and outlives restarts of the node. None with the memory engine."""
     _supervision: Supervision | None = None
     _store: RocksDbEngine | None = None
     _compactor: Compactor | None = None
@@ -296,11 +296,10 @@ class NodeProcess:
             node.ports.tasks.add("write-throttle", partial(follow_backlog, node, self._store.write_backlog), 0)
 
     def _follow_level(self, node: Node, transport: TcpTransport) -> None:
-        """Make older releases refuse the directory and the peer port, before any data of a new feature level is
-        written.
+        """Whenever the feature level rises, make older releases refuse this directory, and reject them as peers.
 
-        identity.json is written on the event loop, once for each level, so that the node's next write cannot come
-        first.
+        identity.json is written synchronously, once for each level, so that it is updated before any data in a new
+        format is stored.
         """
         required = self._standing.identity.feature_level
         transport.require_level(required)
@@ -489,7 +488,7 @@ class NodeProcess:
 
     def _open_engine(self) -> Engine:
         if self._standing.identity.engine == "memory":
-            from quorate.adapters.storage.memory import MemoryEngine  # noqa: PLC0415 - only one engine is paid for
+            from quorate.adapters.storage.memory import MemoryEngine  # noqa: PLC0415 - load only one engine
 
             return MemoryEngine(self._scheduler)
         from quorate.server.directory.healing import StoreHealing  # noqa: PLC0415 - loads RocksDB
@@ -543,7 +542,7 @@ class NodeProcess:
         self._stopping.set()
 
     def _on_refused(self, node: Node, reason: str) -> None:
-        """A member has permanently refused this node: it was removed, or is a copy that runs beside its original."""
+        """Stop because a member has permanently refused this node: it was removed, or is a copy of a running node."""
         identity = self._standing.identity
         if any(gone.id == identity.node_id for gone in node.ring().departed):
             # This node has left normally, but a member refused it before it had noticed its own departure.

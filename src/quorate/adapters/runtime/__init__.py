@@ -1,1 +1,1 @@
-"""The clock, randomness and scheduler of a real process. All are in `system`."""
+"""Implements the clock, randomness and scheduler ports for a real process, in `system`."""

@@ -84,6 +84,7 @@ class LoopScheduler:
         self._last: list[Callable[[], None]] = []
         """The callbacks to run after all of `_soon`. They flush output, which is then sent in the same iteration."""
         self._is_scheduled = self._flushes_next = False
+        """Whether `_run_soon` is already scheduled, and whether `_last` will run right after the current callbacks."""
         self._timers: list[_Timer] = []
         self._cancelled = 0
         self._timers_created = 0

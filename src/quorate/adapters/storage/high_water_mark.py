@@ -34,7 +34,8 @@ MEMORY: Final = MEMORY_FOLDER
 STALE_FILES_MAX: Final = 1_024
 """One start examines at most this many high-water mark files, to remove those of deleted stores."""
 RECENT_FILES_KEPT: Final = 256
-"""This many of the newest files stay even without their stores, which may be in the middle of being replaced."""
+"""This many of the newest high-water mark files are kept even if their stores are missing, because a missing store may
+be in the middle of being replaced."""
 _BODY: Final = struct.Struct("<QQQQ")
 _CHECK: Final = struct.Struct("<Q")
 _NUMBERS_BYTES: Final = _BODY.size + _CHECK.size
@@ -61,7 +62,7 @@ class HighWaterMarkFile:
         self._incarnation = self._manifest = 0
 
     def begin(self, incarnation: int, sequence: int, manifest: Path) -> None:
-        """Overwrite the mark with the store's current position. Raises `OSError` if `manifest` is unreadable."""
+        """Start recording, and write the store's current position. Raises `OSError` if `manifest` is unreadable."""
         self._incarnation, self._manifest = incarnation, manifest_number(manifest.name)
         self._manifest_descriptor = os.open(manifest, os.O_RDONLY | os.O_CLOEXEC)
         file = high_water_mark_file(self._directory)
@@ -101,8 +102,8 @@ class HighWaterMarkFile:
 
 
 def high_water_mark_file(directory: Path) -> Path:
-    """Return the path of the store's high-water mark. It depends only on `directory`, so a replaced store is
-    noticed."""
+    """Return the path of the store's high-water mark file. The path depends only on `directory`, so a store that
+    replaces another there is compared with the old store's mark."""
     return MEMORY / f"{_prefix()}{xxh3_64_hexdigest(os.fsencode(directory.resolve()))}"
 
 

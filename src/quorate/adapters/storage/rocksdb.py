@@ -59,8 +59,8 @@ _MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
-"""The time limit for the flush before a backup. It is short because transactions are paused during the flush, and the
-copy is correct even if the flush is unfinished."""
+"""The time limit for flushing the memtables before a backup. It is short because transactions are paused during the
+flush, and the backup is correct even if the flush is unfinished."""
 
 
 class RocksDbEngine:
@@ -324,8 +324,8 @@ class RocksDbEngine:
         self._sequence = database.latest_sequence_number
 
     def _flush_log(self) -> None:
-        """Sync the log, in the sync thread. The first sync also clears the shutdown marker's `suspect` flag, because by
-        then the node has handled the possible loss of writes."""
+        """Sync the write-ahead log, in the sync thread. The first sync also removes any suspected loss of writes from
+        the shutdown marker, because the node has handled that loss by then."""
         try:
             self._database.flush_wal(True)
             # On macOS, RocksDB calls only fsync(2), which does not empty the drive's cache.
@@ -421,7 +421,7 @@ def _begin_incarnation(
 
 
 def _compare_with_mark(last: Marker, sequence: int, mark: HighWaterMark | None) -> Witness:
-    """Compare the store with its high-water mark: the mark agrees, contradicts the store, or is unknown."""
+    """Return whether the high-water mark confirms the store's position, contradicts it, or is missing."""
     if mark is None:
         return Witness.SILENT
     known = mark.incarnation in (last.incarnation, last.before) and mark.incarnation != 0

@@ -100,7 +100,7 @@ def _prune_and_check(copy: Path) -> str:
 def _erase_metadata(copy: Path) -> list[str]:
     """Erase the node's metadata (`Space.META`) from the copy, and return the names of the remaining tables.
 
-    Keys that begin with the byte 255 stay: they are the deduplication entries, which a restore needs.
+    Keys that begin with the byte 255 are kept: they identify retried writes, and a restore needs them.
     """
     options, families = options_for(_CACHE_BYTES, _CACHE_BYTES, STRICT_RECOVERY)
     for one in (options, *families.values()):

@@ -51,7 +51,8 @@ BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
 _PORTION_INTERVAL_US: Final = 2_000
 _FAIRNESS: Final = 10
-"""The rate limiter prefers flushes, but serves compactions first once in this many refills. RocksDB's default."""
+"""The rate limiter normally serves flushes first, but gives compactions priority once in this many refills. This is
+RocksDB's default."""
 _MEMTABLES_IN_BUDGET: Final = 8
 _MEMTABLES_MERGED: Final = 4
 """The number of memtables that are flushed together. They use half of the memtable budget."""
@@ -80,13 +81,13 @@ STRICT_RECOVERY: Final = DBRecoveryMode.tolerate_corrupted_tail_records()
 """Recovery mode that ignores an incomplete last record of the log, and fails for any other damage."""
 
 SALVAGING_RECOVERY: Final = DBRecoveryMode.point_in_time()
-"""Recovery mode that replays the log up to the first damage, which is right after a power cut."""
+"""Recovery mode that replays the log up to the first damage. This is the correct behaviour after a power cut."""
 
 SKIPPING_RECOVERY: Final = DBRecoveryMode.skip_any_corrupted_record()
 """Recovery mode that replays all intact records of the log. The store must then be marked as having lost writes."""
 NICENESS: Final = 10
-"""Gives a background thread a tenth of the event loop's share of a busy core. With the lowest priority, compactions
-would fall behind under constant load, until RocksDB stops all writes."""
+"""The nice value of RocksDB's threads, which gives them a tenth of the CPU time that the event loop gets on a busy
+core. With the lowest priority, compactions would fall behind under constant load, until RocksDB stops all writes."""
 
 
 def options_for(

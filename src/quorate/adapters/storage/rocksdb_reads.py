@@ -26,7 +26,7 @@ from quorate.base.limits import READ_THREADS_MAX
 from quorate.base.ports import Row
 
 WAIT_MIN_S: Final = 0.000_15
-"""A read that takes longer has probably waited for the disk. One from the page cache takes a tenth of this."""
+"""A read that takes longer than this has probably waited for the disk. A page cache hit takes a tenth as long."""
 FAST_READS: Final = 100
 """The disk counts as fast after this many fast reads in a row."""
 SLOW_READS: Final = 3
@@ -39,8 +39,8 @@ _OPENED_TOGETHER: Final = 16
 
 
 class RocksDbReads:
-    """Prefetches cold rows in threads. `families` are the engine's column families, by space. `is_slow` says whether to
-    assume a slow disk until reads have been measured.
+    """Prefetches uncached rows in threads. `families` holds the engine's column family for each `Space`. `is_slow` says
+    whether to assume a slow disk until reads have been measured.
     """
 
     def __init__(self, families: list[Rdict], deliver: Deliver, is_slow: bool) -> None:
@@ -107,7 +107,7 @@ class RocksDbReads:
         self._submit(partial(self._warm, row, done))
 
     def open_tables(self, keys: list[bytes]) -> None:
-        """Read a record from each table file in the background. RocksDB opens only a few files when it starts."""
+        """Open the table files in the background by reading one key of each. At startup, RocksDB opens only a few."""
 
         def read_all() -> None:
             for first in range(0, len(keys), _OPENED_TOGETHER):

@@ -21,7 +21,7 @@ from quorate.base.ports import DiskReads
 
 
 def _move_and_time(reads: DiskReads | None, move: Callable[[], None]) -> None:
-    """Move an iterator, and account for any wait for the disk."""
+    """Call `move` to move an iterator. If that was slow, count its duration as a wait for the disk."""
     began_s = monotonic()
     move()
     if (took_s := monotonic() - began_s) > WAIT_MIN_S and reads is not None:

@@ -1,6 +1,6 @@
 """Measures and reduces the disk space of a RocksDB store. The methods block, so call them in a background thread.
 
-A compaction goes in slices of about one table file. So it needs little free space, reports progress, can stop between
+A compaction runs in slices of about one table file. So it needs little free space, reports progress, can stop between
 slices, and leaves room for RocksDB's own compactions.
 """
 
@@ -69,8 +69,8 @@ class RocksDbSpace:
             return DiskRoom(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
 
     def _merged_bytes(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
-        """Return the most that a compaction can write if it takes all level-0 tables and `deeper_bytes` of deeper
-        levels."""
+        """Return the most bytes that a compaction can write if it merges all level-0 tables with `deeper_bytes` of
+        deeper tables."""
         flushed_bytes = self._total("rocksdb.num-files-at-level0") * TABLE_FILE_BYTES
         return memory_bytes + min(self._total("rocksdb.live-sst-files-size"), flushed_bytes + deeper_bytes)
 

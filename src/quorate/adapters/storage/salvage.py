@@ -5,13 +5,13 @@ steps is safe:
 
 1. The readable pairs are copied to `rebuilding/`. The damaged database is only read.
 2. The damaged files are linked into `damaged/N/`, beside the list of unreadable key ranges.
-3. The shutdown marker records a rollback. So the node will take new actor ids, stop voting and bootstrap all
+3. The shutdown marker records a rollback. So the node will take new actor ids, stop voting and refill all
    partitions, as it does after a restore from a snapshot.
 4. The new database replaces the old one.
 
-A flag file records that a damaged log has lost acknowledged writes, so that any key may show an older value. It stays
-until other replicas have repaired the loss, or an operator accepts the loss by deleting it. A log that ends early after
-a power cut does not count as damaged, because `durability=os` allows that.
+The file `LOST_WRITES` records that a damaged log has lost acknowledged writes, so that any key may show an older value.
+It stays until other replicas have repaired the loss, or an operator accepts the loss by deleting it. A log that ends
+early after a power cut does not count as damaged, because `durability=os` allows that.
 """
 
 from __future__ import annotations
@@ -234,9 +234,9 @@ def note_if_log_is_short(store: Path) -> None:
 
 
 def log_was_changed(store: Path) -> bool:
-    """True if a log was changed or deleted after the last write, and the shutdown marker was not.
+    """True if a write-ahead log was modified or deleted after the store's last write, but the shutdown marker was not.
 
-    This distinguishes a truncated log from a restored snapshot, which changes the marker too, or nothing.
+    This distinguishes a truncated log from a restored disk snapshot, which changes either both files or neither.
     """
     database = store / DATABASE_NAME
     with suppress(OSError):

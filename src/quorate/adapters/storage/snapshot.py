@@ -127,7 +127,7 @@ def _recreate_current_file(links: Path) -> None:
 
 
 def _declare_families(directory: Path, links: Path) -> None:
-    """Add an empty table for each column family, because RocksDB's repair drops logged writes of families without one.
+    """Give each column family an empty table, or RocksDB's repair would drop that family's logged writes.
 
     The log identifies families by number, and RocksDB's options file lists them in that order.
     """

@@ -1,7 +1,8 @@
-"""The peer protocol for a node that is not a member yet: one question per connection.
+"""The peer protocol for a candidate, a node that is not a member yet. Each connection carries one request.
 
-Each question dials, proves the cluster secret, sends one `Candidacy`, reads the answer and closes. So no connection
-needs to be kept alive. Candidates that are about to found a cluster also listen, and answer each other in the same way.
+The candidate connects, proves that it has the cluster secret, sends one `Candidacy`, reads the answer and closes. So no
+connection needs to be kept alive. Candidates that are about to found a cluster also listen, and answer each other in
+the same way.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Answer(NamedTuple):
 
 
 async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str, tls: PeerTls) -> Answer:
-    """Send `candidacy` to the node at `address`, and return its answer. The private `key` is replaced by a proof.
+    """Send `candidacy` to the node at `address`, and return its answer. A signature replaces the private key.
 
     `cluster_id` is the cluster to join, or "" if unknown. Raises `HandshakeRefused` if either side refuses the other,
     `PeerError` if the peer is not a node, and `OSError` on a network error or after `CANDIDACY_TIMEOUT_MS`.
@@ -77,7 +78,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
 async def answer_candidates(
     address: str, candidacy: Candidacy, secret: bytes, on_asked: Callable[[Candidacy], None], tls: PeerTls
 ) -> AsyncIterator[None]:
-    """Listen at `address`, and answer other candidates with `candidacy`. `on_asked` is called with each of theirs.
+    """Listen at `address`, and answer other candidates with `candidacy`. `on_asked` receives each one's request.
 
     Raises `OSError` if the address cannot be bound.
     """

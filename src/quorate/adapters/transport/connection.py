@@ -147,7 +147,7 @@ class PeerConnection:
         self._queue: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
-        """How many bytes are sure to fit in both the output buffer and one frame, so `send` need not check."""
+        """`send` can queue this many bytes without further checks: they fit in both the output buffer and one frame."""
 
     # The `asyncio.Protocol` methods, which the event loop calls.
 
@@ -197,7 +197,7 @@ class PeerConnection:
 
     @property
     def incarnation(self) -> int:
-        """The number that identifies the current run of the peer's store. It is known after authentication."""
+        """A number that changes whenever the peer reopens its store. It is known after authentication."""
         return self._handshake.peer_incarnation
 
     @property
@@ -372,7 +372,7 @@ class PeerConnection:
                 log.exception("a %s from member %d could not be handled; this is a bug", type(message).__name__, member)
 
     def _on_late_frame(self, sent_ms: float, body: Body) -> None:
-        """Ignore a frame that arrived in the same chunk as the one that ended the connection."""
+        """Ignore a frame that was read from the socket together with an earlier frame that ended the connection."""
 
     # Sending.
 
@@ -425,7 +425,7 @@ class PeerConnection:
                 self._write(body)
 
     def _make_room(self, queued_bytes: int, weight: int) -> bool:
-        """True if a message of `weight` fits in a frame, and the output buffer has room for `queued_bytes`."""
+        """True if a message of `weight` bytes fits in a frame, and the output buffer has room for `queued_bytes`."""
         assert self._transport is not None
         if weight > MESSAGE_BYTES_MAX:
             log.error("a message of %d bytes for member %d is too large to send, and was dropped", weight, self.member)

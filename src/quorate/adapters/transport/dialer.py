@@ -48,7 +48,7 @@ class Dialer:
     on_failure: Callable[[Member, Exception], None]
     eager: bool
     elsewhere: Callable[[Member, int], str]
-    """Returns another address to try after this many failures, or "" for the address in the ring."""
+    """Given the member and the number of failed attempts, returns another address to try, or "" for the ring's."""
     _failures: int = 0
     _task: asyncio.Task[None] | None = None
     _timer: Cancellable | None = None

@@ -1,7 +1,7 @@
-"""The peers that a transport may be connected to: the members, and two kinds of temporary exception.
+"""The peers that a transport may be connected to: the members and, temporarily, two other kinds of node.
 
-- A *guest* has a higher number than any that this node knows, so it must have joined in a newer ring. It is admitted
-  until a ring confirms or contradicts its identity.
+- A *guest* has a higher member number than any that this node knows, so it must have joined in a newer ring. It is
+  admitted until a ring confirms or contradicts its identity.
 - A *lingering* peer has left the cluster, but may still have data to hand over.
 
 All other peers are refused, and former members are told that they were removed.
@@ -17,7 +17,7 @@ from quorate.base.ranges import NUMBER_MAX
 
 
 class Roster:
-    """The peers that the node `own_number` admits. The node itself is not listed."""
+    """Tracks which peers may connect to the node with member number `own_number`, which is itself not listed."""
 
     def __init__(self, own_number: int) -> None:
         self.members: dict[int, Member] = {}
@@ -104,8 +104,8 @@ def _departed_placeholder(gone: Departed) -> Member:
 
 
 class SeedAddresses:
-    """Finds the members after all of them have moved. The operator lists the new `addresses`, but not which member is
-    at which.
+    """Helps to find the members after all their addresses have changed. The operator lists the new `addresses`, without
+    saying which member has which.
 
     Every second attempt to reach a member tries one of these addresses. If a different member answers, the address is
     remembered for that member. Its claim need not be authenticated, because the next handshake verifies it.

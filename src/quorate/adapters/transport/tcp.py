@@ -282,7 +282,7 @@ class TcpTransport:
         if self._running:
             self._explain_end(connection, cause, was_ready)
         if was_ready:
-            # Keep the frame counters: the next handshake compares them with the peer's.
+            # Keep `_counters`: the next handshake compares this node's frame counts with the peer's.
             self._roster.forget_guest(number)
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
@@ -302,7 +302,7 @@ class TcpTransport:
     def _close_duplicate_connections(
         self, newcomer: PeerConnection, older: PeerConnection, peer: Member, answered: bool
     ) -> None:
-        """Choose between two processes with the identity of `peer`. The older connection stays if it has `answered`."""
+        """Choose between two processes that claim to be `peer`. The older stays if it has `answered` a probe."""
         if newcomer.ended:
             return
         if older.ended or not answered:
@@ -465,7 +465,7 @@ class TcpTransport:
         """True if peers have preferred another process with this node's identity for a while, and none has accepted
         this one.
 
-        One refusal is not enough: that peer may be connected to a copy of this node that the other members reject.
+        One refusal is not enough: the refusing peer may be connected to a copy of this node that the others reject.
         """
         now_ms = self._clock.monotonic_ms()
         self._displaced_since_ms = min(self._displaced_since_ms, now_ms)
@@ -486,7 +486,7 @@ class TcpTransport:
         Refusals are deduplicated by code, not by text, so that a stranger cannot flood the log by varying its claims.
         """
         if connection.candidate and not isinstance(cause, PeerError):
-            return  # Candidates close the connection after each question.
+            return  # Candidates close the connection after each request.
         refusal = cause if isinstance(cause, HandshakeRefused) else None
         number = connection.member or (connection.dialled.number if connection.dialled is not None else 0)
         if not number and refusal is not None and refusal.number is not None:

@@ -1,7 +1,7 @@
 """`secret rotate` and `secret show`: manage the cluster secret, which a new node presents when it asks to join.
 
-The secret never passes the client port, so a client password is not enough to learn it. `show` reads it from a member's
-data directory.
+The secret is never sent over the client port, so a client password is not enough to learn it. `show` reads it from a
+member's data directory.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def show_command(data: Path, as_json: bool) -> None:
 
     Set it as QUORATE_SECRET, or as `secret` in the configuration of the new node.
     """
-    from quorate.server.cluster.cluster_file import read_cluster_file  # noqa: PLC0415 - `rotate` does without
+    from quorate.server.cluster.cluster_file import read_cluster_file  # noqa: PLC0415 - only `show` needs it
 
     found = [*data.glob("cluster.json"), *sorted(data.glob("*/cluster.json"))]
     cluster = read_cluster_file(found[-1]) if found else None

@@ -30,7 +30,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, 
 
 
 def stack_decorators(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
-    """Combine `decorators` into one, as if they stood above a function in this order."""
+    """Combine `decorators` into one, as if they were written above a function in this order."""
     return lambda function: reduce(lambda inner, decorate: decorate(inner), reversed(decorators), function)
 
 
@@ -38,7 +38,8 @@ def _password_of_default(context: click.Context, parameter: click.Parameter, pas
     user = os.environ.get("QUORATE_USER") or DEFAULT_USER
     source = context.get_parameter_source("password")
     if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
-        # QUORATE_PASSWORD is QUORATE_USER's password here. It must not become that of `default`, who has every right.
+        # With QUORATE_USER set, QUORATE_PASSWORD is that user's password. It must not become the password of the user
+        # `default`, who has every right.
         raise CallerError(
             f"QUORATE_USER is set, so QUORATE_PASSWORD is the password of {user}, not of the cluster. Unset "
             "QUORATE_USER, or both"
@@ -104,7 +105,7 @@ def write_bytes(body: bytes) -> None:
 
 
 class LocalPath(click.Path):
-    """A `Path` on a file system. A URL is refused, or `s3://backups` would become a local folder named `s3:`."""
+    """A path on a file system. URLs are refused, because `s3://backups` would become a local folder named `s3:`."""
 
     refusal = "URLs and remote paths are not supported"
 
@@ -176,7 +177,7 @@ remedy_options = stack_decorators(
         "--accept-partial-transactions", is_flag=True, help="Continue even if transactions could remain half-applied."
     ),
 )
-"""The options with which an operator accepts a risk of removing nodes (the fields of `Remedy`)."""
+"""The options with which an operator accepts or avoids half-applied transactions when removing nodes (see `Remedy`)."""
 
 
 def check_answerable(yes: bool, as_json: bool) -> None:

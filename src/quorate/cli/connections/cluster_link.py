@@ -23,7 +23,7 @@ ANSWER_TIMEOUT_S = 20.0
 
 
 class ClusterLink(Link):
-    """A link to `node`, whose `ask_any_member` and `until` move on to other members once that node is gone."""
+    """A link that starts at `node`. `ask_any_member` and `until` switch to other members if it stops answering."""
 
     def __init__(self, node: str, password: str | None) -> None:
         super().__init__(node, password, ANSWER_TIMEOUT_S)
@@ -33,7 +33,7 @@ class ClusterLink(Link):
     def ask_any_member(self, *arguments: bytes | str | int, write: bool = False) -> Any:
         """Return the JSON reply of the first known member that answers. Raises `Unavailable` if none does.
 
-        A `write` moves on to the next member only if the previous one has certainly not done it.
+        A `write` is sent to the next member only if the previous member certainly did not execute it.
         """
         problem: QuorateError | None = None
         for _ in range(len(self._route)):
@@ -51,9 +51,9 @@ class ClusterLink(Link):
         raise problem
 
     def learn_members(self) -> dict[str, Any]:
-        """Fetch and return KV.MEMBERS, and use these members as fallbacks from now on.
+        """Fetch and return the member list, and use these members as alternatives to the current node from now on.
 
-        The current node is retried after each fallback, because behind port forwarding it is the only reachable one.
+        The current node is retried after each other member, because behind port forwarding only that node is reachable.
         """
         document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
         here = self._route[0]
@@ -92,5 +92,5 @@ class ClusterLink(Link):
 
 
 def pause() -> None:
-    """Pause between two requests. The caller bounds the number of pauses."""
+    """Sleep for one polling interval. The caller must limit how long it polls."""
     time.sleep(POLL_INTERVAL_S)

@@ -54,7 +54,7 @@ class PasswordRefused(CallerError):
 class Link:
     """A connection to the first node in `addresses` ("host:port,…") that answers. Raises `Unavailable` if none does.
 
-    With `patience_ms`, it retries connecting and each command for that long. `prefix` precedes each command.
+    With `patience_ms`, connecting and each command are retried for that long. `prefix` is prepended to each command.
     """
 
     def __init__(
@@ -105,8 +105,8 @@ class Link:
             self.close()
         connection = self._connection or self._connect()
         if len(arguments) > 1 and isinstance(arguments[1], bytes) and arguments[1].startswith(DEFAULT_BUCKET + b":"):
-            # Announce that this client is up to date. For old clients, a cluster that was upgraded from the first
-            # release reads the name `default:x` as the key `x`.
+            # Identify this client as a current one. Otherwise a cluster that was upgraded from the first release keeps
+            # that release's rule, and reads the name `default:x` as the key `x`.
             self._ask(connection, ("KV.CLUSTER", "UNORDERED"))
         return self._ask(connection, arguments, write)
 
@@ -154,7 +154,7 @@ class Link:
             # On macOS, this call fails if the connection was already reset.
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
-            from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - only this error pays for it
+            from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - needed only on failure
 
             raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice(address)}") from None
         connection = self._connection = Connection(wrap_in_tls(connected, self._addresses[address][0], address))
@@ -213,7 +213,7 @@ class Cluster(NamedTuple):
             return link.document(*arguments, write=write)
 
     def at(self, member: dict[str, Any]) -> MemberRoute:
-        """Return the route to `member`: its own address, unless `member_routes` has marked it as relayed."""
+        """Return the route to `member`: direct, or relayed through --node, as `routed_members` has chosen."""
         if member.get("relayed"):
             return MemberRoute(self, ("KV.RELAY", member["name"]))
         return MemberRoute(self._replace(node=member["client_address"]))

@@ -18,7 +18,7 @@ _PROBE_TIMEOUT_S: Final = 2.0
 
 
 def routed_members(cluster: Cluster) -> list[dict[str, Any]]:
-    """Return the members, each with a field `relayed` that makes `Cluster.at` reach it through the --node address."""
+    """Return the members, each with a field `relayed` that is true if it must be reached through --node."""
     ring = cluster.document("KV.RING")
     with ThreadPoolExecutor(_PROBES_AT_ONCE) as pool:
         relayed = pool.map(partial(_needs_relay, cluster, ring), ring["members"])

@@ -50,8 +50,8 @@ def tls_context() -> SSLContext | None:
 def client_context(
     authority: Path | None, certificate: Path | None, key: Path | None = None, option: str = "--"
 ) -> SSLContext:
-    """Build a TLS context from files. Raises `CallerError` if one is unusable, naming its option with the prefix
-    `option`."""
+    """Build a TLS context from files. Raises `CallerError` if a file is unusable. `option` is the prefix of the option
+    names in that error."""
     import ssl  # noqa: PLC0415 - see above
 
     try:

@@ -27,7 +27,7 @@ from quorate.cli.output.tables import printable_document, show_document, size_te
 from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, USE_DEFAULT, BucketSettings
 
 PLANS_MAX = 20
-"""The most changes by other operators that this command waits for before it gives up."""
+"""A command gives up after waiting for this many changes that other operators have started."""
 CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
@@ -199,8 +199,8 @@ def _wait_for_every_member(link: ClusterLink, version: int) -> None:
 
 
 def _confirm_dropping_siblings(link: ClusterLink, bucket: str | None, properties: tuple[str, ...]) -> None:
-    """Ask for confirmation if `properties` would drop the siblings of a bucket that may hold data. Raises `Exit` on a
-    no."""
+    """Ask for confirmation if `properties` would drop the siblings of a bucket that may hold data. Raises `Exit` if the
+    user declines."""
     wanted = dict(text.split("=", 1) for text in properties).get("conflicts")
     if wanted == USE_DEFAULT and bucket is not None:
         wanted = link.document("KV.DEFAULTS")["conflicts"]

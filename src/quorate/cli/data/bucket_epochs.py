@@ -1,6 +1,7 @@
-"""`bucket delete`, `rollback` and `prune`. Each is one change of the ring, whatever the size of the bucket.
+"""`bucket delete`, `rollback` and `prune`: switch or drop the epochs of a bucket, which are generations of its keys.
 
-`staged_replacement` swaps all keys of a bucket in the same way, for `bucket load` and `restore --replace`.
+Each takes one change of the ring, whatever the bucket's size. `staged_replacement` swaps all keys of a bucket in the
+same way, for `bucket load` and `restore --replace`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document
 
 _COMMIT_TIMEOUT_MS: Final = 300_000
-"""How long to retry the swap. It can take minutes, because other regions may still be receiving the data."""
+"""How long to retry making a staged epoch live. That can take minutes if other regions are still receiving the data."""
 
 force_option = click.option(
     "--force",

@@ -1,4 +1,4 @@
-"""`bucket load`: import files into a staged epoch of a bucket, read every row back, and make that epoch live."""
+"""`bucket load`: import files into a hidden new epoch (generation) of a bucket, verify every row, and make it live."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def load_command(
 
 @dataclass
 class _FileOpener:
-    """Opens each file twice, to store it and to verify it. A pipe is copied to a temporary file, which stays open."""
+    """Opens each input file twice, to store it and to verify it. A pipe is first copied to a temporary file."""
 
     table: TableTarget | None
     key_field: str | None
@@ -214,11 +214,11 @@ def _batches(rows: Rows) -> Iterator[list[Row]]:
 
 
 class LoadBlocks:
-    """Writes and verifies plain rows in blocks of many rows, which is faster than single puts.
+    """Writes and verifies rows with one small value in blocks of many rows, which is faster than single puts.
 
-    Collections, siblings and large values are put one by one. A block cannot replace such a put, so later rows of those
-    keys are put as well. If the cluster refuses a block or a replica misses one, all remaining rows are put: a put
-    leaves a hint for an unreachable replica, and its error names the row.
+    Collections, siblings and large values are written with single puts. A block cannot overwrite such a put, so later
+    rows with the same key use puts too. If the cluster refuses a block or a replica misses one, all remaining rows use
+    puts: a put leaves a hint for an unreachable replica, and its error names the row.
     """
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: RetryWindow) -> None:
@@ -231,9 +231,10 @@ class LoadBlocks:
         self._room = asyncio.Semaphore(BLOCKS_AT_ONCE)
         self._put_keys: set[bytes] = set()
         self._stores = self._checks = True
+        """Whether blocks are still used for storing and for checking rows, instead of single puts and gets."""
 
     async def store(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
-        """Store the plain rows of `batch` in blocks, and return the other rows. Raises `QuorateError`."""
+        """Store the eligible rows of `batch` in blocks, and return the other rows. Raises `QuorateError`."""
         if not self._stores:
             return batch
         rows, now_ms = [row for row in batch if isinstance(row, Row)], time.time() * 1000

@@ -16,7 +16,7 @@ from quorate.cli.output.tables import progress_bar, show_document, show_line, sh
 
 POLL_S = 0.2
 COUNTED_MAX = 10_000
-"""`index list` stops counting here, because counting reads every entry's key with a quorum."""
+"""`index list` stops counting at this many entries, because counting reads every entry's key with a quorum."""
 
 
 @click.group(

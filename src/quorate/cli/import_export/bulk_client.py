@@ -98,7 +98,7 @@ class BucketSource:
     _last_key: bytes = b""
 
     async def page(self, cursor: str) -> tuple[list[tuple[str, list[Value]]], str]:
-        """Return a page of keys with their values, and the next cursor. Use `get` for keys that have no values here."""
+        """Return a page of keys with their values, and the next cursor. Use `get` for a key without values."""
         # Ask a replica of the partition in which the last page ended: it reads the values from its own disk.
         slot = slot_of_name(canonical_name(self.bucket, self._last_key))
         head = encode(b"KV.SNAPSHOT", self.bucket, b"ROWS", cursor.encode())
@@ -129,7 +129,7 @@ class BucketSource:
 
 
 class BucketSink:
-    """Writes an import's rows to a bucket, or to its `staged` epoch."""
+    """Writes imported rows to a bucket, or to the `staged` epoch that will later replace the bucket's keys."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int = 0) -> None:
         self._staged = staged
@@ -139,8 +139,8 @@ class BucketSink:
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         """Store `value`, and return the new context. It replaces what `context` covers, or everything if that is None.
 
-        A repeat with the same `operation` counts as the same write, and `age_ms` is the time since its first attempt. A
-        later part of a collection is added to the key, and has the first part's context or an empty one.
+        A retry with the same `operation` id counts as the same write, and `age_ms` is the time since the first attempt.
+        If `value` is a later part of a collection, it is added to the key, and `context` is the first part's or empty.
         """
         with old_nodes_refused():
             if not value.members_before:
@@ -160,8 +160,8 @@ class BucketSink:
         return reply.decode("ascii")
 
     async def _put_part(self, key: bytes, part: Value, context: str | None, is_retry: bool) -> None:
-        """Add `part` to the collection that `context` names. The context is empty if the first part was in another
-        file."""
+        """Add `part` to the collection at `key`. `context` is that of the first part, or empty if that part was in
+        another file."""
         words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_expiry_option(part.expires_ms)]
         if is_retry and not self._staged:  # A staged bucket needs no check, because clients cannot write to it.
             words.append(b"RETRY")
@@ -174,7 +174,7 @@ class BucketSink:
             await self._require_members(key, part)
 
     async def _require_members(self, key: bytes, part: Value) -> None:
-        """Raise `CallerError` unless the key has as many members as all parts so far."""
+        """Raise `CallerError` if the collection has fewer members than `part` and the earlier parts together."""
         kind = part.content_type.removeprefix("application/vnd.quorate.").removesuffix("+json")
         if kind not in _COUNTS:
             return

@@ -203,7 +203,7 @@ def _import_rows(
 
 
 def _journal_base_path(file: Path) -> Path:
-    """Return the path from which the names of the journal and the report are derived, also if `file` is a pipe."""
+    """Return the path after which the journal and the rejects file are named. For a pipe, that is "stdin"."""
     if file == STDIN or names_descriptor(file) or not (file.is_file() or file.is_dir()):
         return Path("stdin")
     return file.resolve() if file.is_dir() else file
@@ -283,11 +283,11 @@ def export_command(
 
 
 def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | None) -> None:
-    """Handle the export of an empty bucket, which normally gives a warning.
+    """Warn that the exported bucket was empty, or refuse the export.
 
     Raises `NotFound` if `bucket` may be misspelled, or if `file` may be the only copy of its deleted keys.
     """
-    if bucket.startswith(BUCKET_PREFIX):  # Even an empty table has a key, its description.
+    if bucket.startswith(BUCKET_PREFIX):  # Even an empty DynamoDB table has one key, which holds its description.
         raise NotFound("nothing was exported: the table does not exist. Check its name")
     if not has_properties(link, bucket):
         raise NotFound(f"nothing was exported: {unknown_bucket(bucket)}, or add --allow-empty")

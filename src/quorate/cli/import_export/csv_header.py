@@ -84,7 +84,7 @@ def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
 def _choose_header(rows: list[Header], key_field: str) -> Header | None:
     """Return the first row that names the key column and has more fields than every row before it.
 
-    Titles above a header are shorter than the header. After a row of equal width, the match may be ordinary data.
+    Titles above a header have fewer fields. A match that follows an equally wide row may be ordinary data.
     """
     widest = 0
     for row in rows:
@@ -105,7 +105,7 @@ def _loose(name: str) -> str:
 
 
 def _finished(header: Header, key_field: str, layout: Layout) -> Header:
-    """Trim the column names, and spell the key column's name as the user did."""
+    """Return `header` with trimmed column names, and with the key column's name spelled as in `key_field`."""
     names = list(header.columns)
     if layout.trim and key_field == key_field.strip():
         padded = tuple(index for index, name in enumerate(names) if name.strip() and name.endswith(" "))

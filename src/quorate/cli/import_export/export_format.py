@@ -4,17 +4,17 @@
     {"key": "session", "content_type": "", "value": "x", "expires": "2026-01-31T12:00:00.500000Z"}
     {"key": "carol", "siblings": [{"content_type": …, "value": …}, …]}
 
-`read_line` returns exactly what `write_line` was given. A JSON value is part of its line as it was written, digit for
-digit. Text is text. Other bytes are `value_base64`, and a key that is not text is `key_base64`. A JSON value that
-contains line breaks has both: `value` without them for other programs, and `value_base64` with them.
+`read_line` returns exactly what `write_line` was given. A JSON value is embedded verbatim, and other text becomes a
+JSON string. Binary values go in `value_base64`, and binary keys in `key_base64`. A JSON value that contains line breaks
+has both: `value` without them for other programs, and `value_base64` with them.
 
 A very large collection takes several lines, each with some of its members. All but the first have the field
 `members_before`, and add to the key.
 
 A value without `expires` never expires. Exports of format 1 had the same fields but no expiries, and their values get
 the bucket's `ttl`. Quorate 0.1 refuses unknown fields, so the marker of format 2 is a space at the end of each line.
-Its own exports have no marker, and `shows_expiries` recognises them by what format 1 could not contain. A later format
-has to name itself in the field `export_format` of its first line.
+The exports of 0.1 itself lack the marker, and `shows_expiries` recognises them by what format 1 could not contain. A
+later format has to name itself in the field `export_format` of its first line.
 
 Format 3 adds `"bucket_ttl": true` to a value whose `expires` comes from its bucket's `ttl`. Only the export of a bucket
 with a `ttl` names this format, so earlier versions can read the others.
@@ -104,8 +104,8 @@ def read_line(line: bytes) -> tuple[bytes, list[Value]]:
 
 
 def with_format_marker(line: bytes, names_format: bool = False) -> bytes:
-    """Add the format marker to a line from `write_line`: a trailing space, and with `names_format` the format's
-    number."""
+    """Add the format marker, a trailing space, to a line from `write_line`. With `names_format`, also add the field
+    `export_format`."""
     if names_format:
         line = b'%b,"export_format":%d}\n' % (line[:-2], EXPORT_FORMAT)
     return line[:-1] + _MARKER + b"\n"

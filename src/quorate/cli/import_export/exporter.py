@@ -64,7 +64,8 @@ async def lines_in_parts(key: bytes, read: Callable[[bytes], Awaitable[list[Any]
 
 @dataclass
 class Exporter:
-    """Exports all keys of `source`, with at most one page and `concurrency` other values in memory.
+    """Exports all keys of `source`. It holds at most one page of keys in memory, plus `concurrency` values that it
+    reads separately.
 
     After each page of keys, it calls `on_page` with the number of keys so far.
     """
@@ -135,7 +136,7 @@ class Exporter:
 
 @dataclass
 class WholeExport:
-    """Exports a snapshot to `out`, which it truncates if it has to start again.
+    """Exports a consistent snapshot of a bucket to `out`. If the export has to start again, `out` is truncated.
 
     After each page, it calls `on_keys` with the number of keys so far. `has_ttl` is true if the bucket has a `ttl`.
     """
@@ -187,7 +188,7 @@ class WholeExport:
                 return keys
 
     async def _read(self, *arguments: bytes | str | int) -> Any:
-        """Read from the snapshot. Retry only if the node is overloaded, because it then still holds the snapshot."""
+        """Read from the snapshot. Retry only after an overload, since after other errors the snapshot may be gone."""
         return await self.patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
 
     def _write_line(self, line: bytes) -> None:

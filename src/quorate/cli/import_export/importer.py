@@ -1,14 +1,14 @@
-"""Imports a file in batches. When all rows of a batch are stored, its end becomes the position to resume from.
+"""Imports a file in batches. After each batch is stored, the import can resume from the end of that batch.
 
 - A row replaces what its key holds. Of several rows with one key, the last one that the cluster accepts wins.
 - Siblings are put in order, each with a later timestamp than the one before.
 - Each put's operation id is derived from the import and the row's position. So a row that is sent again is a retry, and
   does not replace what clients have written since. If the cluster cannot tell whether such a row was stored, its key
   stays unchanged, and the row is reported as rejected.
-- Every run gives a key's values the same expiry times. Once the bucket's `ttl` has expired a key, its remaining
-  siblings are skipped.
-- Later parts of a collection carry the context of its first part, and the node checks that they continue it. After one
-  part is rejected, all later parts are too.
+- A resumed import gives a key's values the same expiry times as the first run. If the bucket's `ttl` has already
+  expired a partly imported key, its remaining siblings are skipped.
+- A large collection spans several rows, called parts. Later parts carry the first part's context, so the node can check
+  that they extend the same collection. After one part is rejected, all later parts are too.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ IN_DOUBT = (
     "left as it is"
 )
 _FIELDS_EXPIRED = "expired"
-"""Used instead of a context if all imported fields of a hash have expired. The next part then creates the hash."""
+"""Stands in for a context if all fields in the first part of a hash have expired. The next part creates it."""
 _AFTER_REJECTED = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
@@ -78,7 +78,7 @@ class Importer:
         self._first_parts: dict[bytes, FirstPart] = {}
         """The first part of each collection in the current batch, by key."""
         self.lacks_ttl = False
-        """True if exported values followed their bucket's `ttl`, but the target bucket has none."""
+        """True if some exported values got their expiry from their bucket's `ttl`, but the target bucket has none."""
 
     async def run(self) -> None:
         """Import all remaining rows, and record the progress in the journal.
@@ -186,8 +186,8 @@ class Importer:
                 self._first_parts[key] = last_begun
 
     def _first_part_of(self, row: Row, result: str | Exception = "") -> FirstPart:
-        """Describe `row` as the first part of a collection. `result` is its put's context, or the error that rejected
-        it."""
+        """Return the `FirstPart` for `row`, which begins a collection. `result` is the context that its put returned,
+        or the error that rejected it."""
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
         return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self.journal.progress.sent_ms, context)
 
@@ -257,7 +257,8 @@ class Importer:
         return not await self.patience.call(partial(self.sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
-        # After an interruption, treat the first unsent part of a collection as a retry too, to get a retry's checks.
+        # After an interruption, also send a collection's first unsent part as a retry, so that the node checks it as it
+        # would a retry.
         sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
 
         async def attempt() -> str | None:
@@ -320,7 +321,7 @@ def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: 
     Values that had expired at `sent_ms`, when their batch was first sent, stay expired. Using that time lets a resumed
     import finish the keys that it had started.
     """
-    # Use the current time instead if the values that the interrupted run stored have expired by now.
+    # Decide what has expired as of `sent_ms`, or as of now if the interrupted run's own writes have expired since.
     judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
     expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]
     ends = [now_ms + ttl_ms if expiry is None else _end(expiry) for expiry in expiries]

@@ -1,7 +1,7 @@
 """The journal of an import: how much of the file is done, so that an interrupted import can resume.
 
-It records one position. Every row before it is stored, or reported as rejected. It also records which rows after it
-may be stored, and when they were sent. They are sent again as repeats, which never replace what clients have written
+It records one position. Every row before it is stored, or reported as rejected. It also records which rows after it may
+be stored, and when they were sent. Those rows are sent again as retries, which never replace what clients have written
 since. The file is replaced atomically, and removed when the import is complete, or refused before its first row.
 """
 
@@ -31,7 +31,7 @@ REJECTS_SHOWN_MAX = 10
 
 
 class FirstPart(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of a row that begins a collection, which later rows may continue."""
+    """Records how the first row of a collection was stored, for the later rows that add to that collection."""
 
     key: bytes
     expires_ms: int | None
@@ -66,7 +66,7 @@ class Progress(msgspec.Struct):
     sent_ms: int = 0
     """When the first row after `offset` was sent, in Unix milliseconds."""
     first_part: FirstPart | None = None
-    """The row that began the last key before `offset`. Later rows may add more parts to that key's collection."""
+    """The `FirstPart` of the last key before `offset`, because later rows may add to that key's collection."""
 
 
 @dataclass
@@ -153,7 +153,8 @@ _IDENTITY = {
 
 
 def fingerprint(source: BinaryIO, format_1: bool = False) -> str:
-    """Hash the length and the beginning of a file, without moving its position. Format 1 left out the length."""
+    """Hash the length and the beginning of a file, without moving its position. With `format_1`, leave out the length,
+    as the first release did."""
     position, length = source.tell(), source.seek(0, os.SEEK_END)
     source.seek(0)
     head = source.read(_FINGERPRINT_BYTES)

@@ -176,8 +176,8 @@ class ExportRows(LineRows):
         return values
 
     def has_expiries(self) -> bool:
-        """False if the export may have format 1, which lacked expiry times. Reads until a line decides it, then
-        rewinds."""
+        """Return False if the export may have format 1, which had no expiry times. Reads until a line shows a later
+        format, and then rewinds."""
         found = any(map(shows_expiries, iter(self._next_line, b"")))
         self.seek(0, 0)
         return found
@@ -283,8 +283,7 @@ class CsvRows(Rows):
         return bytes(line)
 
     def _records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
-        """Yield the number of the first line and the fields of each CSV record, or a `Rejected` for an unreadable
-        one."""
+        """Yield each CSV record's first line number with its fields, or with a `Rejected` if it is unreadable."""
         while True:
             line = self.line + 1
             try:

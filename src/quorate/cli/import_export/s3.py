@@ -37,7 +37,7 @@ class PathOrS3(LocalPath):
 
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
-    """Yield a private folder in TMPDIR, and remove it afterwards. Raises `CallerError` if there is no such place."""
+    """Yield a private folder in TMPDIR, and remove it afterwards. Raises `CallerError` if it cannot be created."""
     with raise_os_errors_as(CallerError, "cannot create a temporary folder", "Set TMPDIR"):
         folder = tempfile.TemporaryDirectory(prefix="quorate-")
     with folder as name:

@@ -220,7 +220,7 @@ def _is_object(line: bytes) -> bool:
 
 
 def _continues_as_lines(file: BinaryIO) -> bool:
-    """True if the second and third lines are rows by themselves. In an array, a comma would be between them."""
+    """True if the second and third lines are each a JSON object, as in JSON Lines. An array has commas between them."""
     file.seek(0)
     return all([_is_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])
 

@@ -4,7 +4,7 @@
 - Plain JSON gets the types that correspond to JSON's.
 - In CSV, the keys of the table and its indexes have their declared types, and the TTL attribute is a number. Other
   fields are strings, and empty ones are left out.
-- An export of Quorate is stored as it is, so it must be that of a table with the same keys.
+- A file from `quorate export` is stored unchanged, so it must come from a table with the same key schema.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class TableTarget:
             )
 
     def _exported_table(self, export: ExportRows) -> Table | None:
-        """Return the table description in `export`, or None, as in a later part of a split file. Raises
+        """Return the table description in `export`, or None if it has none, as in a later part of a split file. Raises
         `CallerError`."""
         values = export.values_of(DESCRIPTION_KEY)
         exported = _table_description(values[-1].data) if values else None
@@ -148,7 +148,7 @@ class _Items:
         )
 
     def _keeps_attribute(self, name: str, value: Any) -> bool:
-        """False for a null index key, which is left out of the item, so that the item is not in that index."""
+        """False for an index key that is null. Leaving that attribute out keeps the item out of the index."""
         return value is not None or name not in self.kinds
 
     def _typed_value(self, name: str, value: Any) -> dict[str, Any]:
@@ -208,10 +208,10 @@ class _CsvItems(CsvRows):
 
 
 def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -> None:
-    """Disable each table's stream, which stays readable, and enable another with the same view and shards.
+    """Replace the stream of each loaded table with a new one of the same view and shards. The old stays readable.
 
-    A loaded stream ends before the position that its readers have reached. If it continued, new changes would get
-    sequence numbers that were used before, and these readers would skip them without an error.
+    A stream from a backup or export ends before the position that its readers have reached. If it continued, new
+    changes would get sequence numbers that were used before, and these readers would skip them without an error.
     """
     for bucket in buckets:
         if bucket.startswith(BUCKET_PREFIX):

@@ -9,7 +9,7 @@ from quorate.cli.output.regions import regions_behind, small_regions
 from quorate.cli.output.tables import duration_text, names_text
 
 BACKLOG_SHOWN_MIN = 1_000
-"""The smallest backlog of tombstones that is reported. A small one is normal whenever replicas differ."""
+"""A backlog of fewer tombstones than this is not reported, because it is normal whenever replicas differ."""
 BACKUP_OVERDUE_S = 26 * 3_600
 """A daily backup is overdue at this age. The alert in deploy/alerts.yaml has the same limit."""
 DISK_LOW_FRACTION = 0.1

@@ -57,7 +57,8 @@ def _share_at(document: dict[str, Any], cell: dict[str, Any], after_ms: float) -
 
 
 def share_text(share: float, resolution: float) -> str:
-    """Format a share with its leading nines and one more digit, but no more than was measured: 0.99234 → "99.2%"."""
+    """Format a fraction as a percentage, with more decimals close to 100%: 0.99234 → "99.2%". Above what the
+    measurement can resolve, the text begins with ">"."""
     known = 1.0 - resolution
     if share > known:
         return f">{_cut(known)}"

@@ -171,7 +171,7 @@ def _expiry(held: dict[str, Any]) -> str:
 
 
 def hosts_of(members: list[Document], each: bool) -> list[tuple[str, list[Document]]]:
-    """Group `members` into rows of a name and its nodes. A host's workers share a row, unless `each` is set."""
+    """Group `members` into (row name, nodes) pairs. A host's workers share a row, unless `each` is set."""
     if each:
         return [(member["name"], [member]) for member in members]
     return by_host(members, lambda member: (member["name"], member["host"]))
@@ -188,7 +188,7 @@ def status_row(
 ) -> list[str | Text]:
     """Build the row for `members` from their own reports, and from the answering node's view of them in `opinions`.
 
-    It sums the workers' shares, rates and sizes. For health it shows the worst worker, so that one that is behind stays
+    It sums the workers' shares, rates and sizes. For health it shows the worst worker, so that a lagging worker stays
     visible. Quantiles cannot be added, so it shows the highest, which is an upper bound.
     """
     reports = [member["report"] for member in members]

@@ -4,7 +4,7 @@ A command shows the plan, and commits it when the operator confirms. The nodes t
 follows the progress, through other members if its node goes away.
 
 Changes run one at a time. A command waits for a change in progress before it plans, and plans again if the ring changes
-before the confirmation. So concurrent commands all finish. The members after the end of a plan show whether it was
+before the confirmation. So concurrent commands all finish. When a plan has ended, the member list shows whether it was
 completed or aborted.
 """
 
@@ -37,7 +37,7 @@ from quorate.cli.output.tables import show_document, show_line, show_table, size
 from quorate.interface.store import FIXED_REGION, NO_REMEDY, Remedy
 
 PLANS_MAX = 20
-"""How often the command plans again because the ring has changed before the commit."""
+"""The most times that a command makes a plan. It needs a new one whenever the ring changes before the commit."""
 
 CHANGE_SEEN_WITHIN_S = 3.0
 FLOWS_SHOWN_MAX = 20
@@ -256,7 +256,8 @@ def _begin(
 
 
 def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
-    """After a refusal, return the KV.TRANSFERS document if another change caused it, or None if the request was wrong.
+    """Return the KV.TRANSFERS document if a concurrent change explains why a node refused `plan`, or None if the
+    request itself was wrong.
 
     It waits briefly, because a node can refuse a commit shortly before it adopts the new ring.
     """

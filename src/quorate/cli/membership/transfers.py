@@ -149,7 +149,7 @@ def stage_text(document: dict[str, Any]) -> str:
 class PlanProgress:
     """Tracks the progress of a plan over successive KV.TRANSFERS documents.
 
-    A member stops reporting its received bytes when it has finished, so the highest figure of each is kept. If the
+    A member's reported number of partitions can fall, so the highest number of each member is kept. If the
     nodes report no remaining time, it is estimated from the rate of completed partitions.
     """
 
@@ -158,8 +158,8 @@ class PlanProgress:
         self._first: tuple[float, int] | None = None
 
     def update(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
-        """Take in a new document. Return the share of the data that has been copied, from 0 to 1, and a progress
-        text."""
+        """Record a new document. Return the fraction of partitions that have been copied, and a line that describes the
+        progress."""
         members = document["members"]
         if document["stage"] != "read old":
             return 1.0, _stage_and_wait(document)
@@ -232,7 +232,7 @@ def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str,
 
 
 def _is_called(member: dict[str, Any], name: str) -> bool:
-    """True if `name` is the name of `member`, its short name, or the name of its host of workers."""
+    """True if `name` refers to `member`: as its full name, id or short name, or as the host whose worker it is."""
     host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
     return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
 

@@ -4,7 +4,7 @@ Its stdin is a socket. It answers each `Order` with a `Reply`, once the nodes ha
 socket or the program ends, it stops the nodes and removes their temporary data.
 
 A reset replaces the nodes with new ones, which have the same addresses and empty directories. Forks make that fast.
-Rejected: deleting the data in running nodes, which would have to know every kind of state that a client can leave.
+Erasing the data of running nodes instead would have to cover every kind of state that a client can create.
 """
 
 from __future__ import annotations
@@ -37,14 +37,15 @@ from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.directory.data_directory import erase_node, keep_private, restrict_to_owner
 
 BASE_PORTS: Final = range(31_100, 32_500)
-"""Base ports for clusters. They are below the ephemeral range, so no outgoing connection takes a killed node's port."""
+"""A cluster's base port is chosen from these. They are below the ephemeral range, so no outgoing connection takes a
+killed node's port."""
 _PARENT_CHECK_S: Final = 0.5
 _POLL_S: Final = 0.02
 _CHANGE_WAIT_S: Final = 20
 
 
 class AttachedCluster(Supervisor):
-    """Runs the nodes of `plan`. Unlike `quorate up`, it continues when no node is left."""
+    """Runs the nodes of `plan`. Unlike `quorate up`, it keeps running after all nodes have ended."""
 
     def __init__(self, plan: LocalCluster, is_temporary: bool) -> None:
         super().__init__(plan.specs(), "node", os.environ, lambda _: None, as_events=False, controlled=True)
@@ -52,7 +53,7 @@ class AttachedCluster(Supervisor):
         self._is_temporary = is_temporary
         self._members = {member.name: member for member in plan.cluster.ring.members}
         self._cut_off: frozenset[str] = frozenset()
-        """The nodes on one side of the partition, if there is one."""
+        """The nodes on one side of the simulated network partition. Empty if there is no partition."""
 
     async def serve(self, channel: socket.socket, first: Order) -> None:
         """Carry out orders until the channel or the parent ends, or a signal arrives."""
@@ -95,7 +96,8 @@ class AttachedCluster(Supervisor):
     async def _run_order(self, order: Order) -> None:
         names = dict.fromkeys(order.names or self._members)
         if order.do in ("kill", "restart", "partition"):
-            # Let pending bucket changes reach all nodes first, or the fault would leave the old r and w in force.
+            # Let pending bucket changes reach all nodes first. After the fault they could not finish, and the old r and
+            # w would stay in force.
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._poll(self._has_no_change_pending), _CHANGE_WAIT_S)
         match order.do:
@@ -185,12 +187,13 @@ class AttachedCluster(Supervisor):
             self._changed.clear()
 
     async def _settle(self) -> None:
-        """Wait for the connections. If no fault is left, also wait until all nodes have the writes that they missed."""
+        """Wait until the nodes are connected. If none is down or cut off, also wait until all have the writes that they
+        missed."""
         await self._wait_until(self._is_connected)
         await self._poll(self._has_caught_up)
 
     async def _poll(self, condition: Callable[[], Awaitable[bool]]) -> None:
-        """Poll the nodes until `condition` holds. Does not wait if the cluster has a fault."""
+        """Poll the nodes until `condition` holds. Returns without waiting if a node is down or cut off."""
         while not self._cut_off and len(self._running()) == len(self._members):
             try:
                 if await condition():
@@ -211,7 +214,7 @@ class AttachedCluster(Supervisor):
         return not report["hints"] and None not in report["nodes"].values()
 
     async def _has_no_change_pending(self) -> bool:
-        """True if all nodes have the same ring, and it has no plan."""
+        """True if all nodes have the same ring version, and no change is in progress."""
         addresses = [member.http_address for member in self._members.values()]
         reports = [json.loads(await _http_get(address, "/v1/cluster/transfers")) for address in addresses]
         return all(one["plan"] is None and one["ring_version"] == reports[0]["ring_version"] for one in reports)

@@ -56,7 +56,7 @@ class ForkedNode:
     @classmethod
     async def start(cls, arguments: list[str]) -> ForkedNode:
         """Run `quorate` with these arguments."""
-        import multiprocessing  # noqa: PLC0415 - slow to import, and `quorate up` does without it
+        import multiprocessing  # noqa: PLC0415 - slow to import, and `quorate up` does not need it
 
         ours, theirs = zip(*(socket.socketpair() for _ in range(3)), strict=True)
         context: Any = multiprocessing.get_context(start_method())

@@ -3,8 +3,8 @@
 With the base port 7400, process i has the client port 7400+i, the HTTP port 7500+i and the peer port 7600+i. Workers
 are numbered in the order n1.1, n1.2, …, n2.1, …
 
-Single nodes have this machine as their host label. A node with several workers gets its own label instead, so that two
-replicas of a key are never on two of its workers.
+A node without workers has this machine's name as its host. A node with several workers gets a host name of its own, so
+that a key never has two replicas among the same node's workers.
 
 The layout is stored in DIR/cluster.json when the cluster is created. Later options that contradict it are refused.
 """

@@ -112,7 +112,7 @@ def start_command(config: Path | None, attached: bool, supervised: bool, as_json
     """
     configuration = configuration_of(config, flags)
     if configuration.workers > 1 or (configuration.data and (Path(configuration.data) / WORKERS_FILE).exists()):
-        from quorate.cli.nodes.worker_host import has_workers, run_host  # noqa: PLC0415 - one node does without
+        from quorate.cli.nodes.worker_host import has_workers, run_host  # noqa: PLC0415 - only for workers
 
         if has_workers(configuration):
             return run_host(configuration, config, flags)

@@ -88,7 +88,7 @@ class Supervisor:
     log_format: str = "text"
     """The format of log lines on stderr: `text`, prefixed with the node's name, or `json`."""
     controlled: bool = False
-    """If true, clients may ask a node to have the supervisor pause, kill or start other nodes."""
+    """If true, clients can pause, kill and start nodes by sending a request to any node, which forwards it here."""
 
     def __post_init__(self) -> None:
         self._children: dict[str, Child] = {}
@@ -317,7 +317,7 @@ async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
 
 
 async def _lines(stream: asyncio.StreamReader) -> Any:
-    """Yield the lines of `stream`. An overlong line is truncated."""
+    """Yield the lines of `stream`. A line over the stream's limit is dropped, wholly or in part."""
     while True:
         try:
             line = await stream.readline()
@@ -419,7 +419,7 @@ def state_of(child: Child) -> LocalState:
 
 
 def send_to_child(child: Child, document: dict[str, Any]) -> None:
-    """Send an order or a reply to the node (`server.runtime.supervision`)."""
+    """Send a command or a reply to the child's stdin, where `server.runtime.supervision` reads it."""
     stdin = child.process.stdin
     if stdin is not None and not child.ended.is_set() and not stdin.is_closing():
         stdin.write(msgspec.json.encode(document) + b"\n")

@@ -1,7 +1,7 @@
 """Runs a host with several workers (`quorate start --workers K`), and builds their command lines.
 
 Each worker is an ordinary `quorate start` with its own name, directory and ports. This module decides their number,
-which is permanent, their consecutive addresses, and how a new directory becomes a member:
+which never changes, and their consecutive addresses. It also decides how a new directory becomes a member:
 
     a new host                          founds a cluster of its workers, as `quorate up` does
     --cluster FILE                      becomes the members n4.1, n4.2, … of that file, if the host is n4
@@ -225,7 +225,7 @@ class WorkerHost:
                     bind(address, kind).close()
 
     def _addresses_of_first(self) -> tuple[dict[str, str], dict[str, str]]:
-        """The listening and advertised addresses of the first worker, if it is new."""
+        """Return the addresses on which a new host's first worker listens, and those that it advertises."""
         cluster = given_cluster(self.configuration)
         return addresses_of_new(
             self.configuration, self.configuration.password or (cluster.password if cluster else "")
@@ -290,7 +290,7 @@ class WorkerHost:
 
 
 def _worker_address(address: str, index: int, what: str) -> str:
-    """Return `address` with its port raised by `index`, which is the address of that worker."""
+    """Return the address of worker number `index`. Worker 1 has `address`, and the others have the following ports."""
     host, port = parse_address(address, what)
     if port + index - 1 > PORT_MAX:
         raise StartupError(

@@ -10,7 +10,7 @@ from quorate.metadata.placement.regions import shown_region
 
 Document = dict[str, Any]
 BEHIND_SHOWN_S = 5.0
-"""A region is reported as a problem if writes have been queued for it for longer than this."""
+"""Replication lag is reported as a problem once writes for a region have been queued for this many seconds."""
 
 
 def column(members: Iterable[Document]) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 The command starts the nodes' work, follows it, and adds up the results. Each node writes to its own disk, or to shared
 storage that all nodes reach by the same path.
 
-Multi-key transactions pause while the nodes copy their stores, so that a backup has each one whole or not at all.
+Multi-key transactions pause while the nodes copy their stores, so that no backup has half a transaction.
 """
 
 from __future__ import annotations
@@ -39,13 +39,14 @@ from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify
 
 NODES_AT_ONCE: Final = 1_024
-"""All nodes are asked concurrently, up to this many, so that their copies are from nearly the same time."""
+"""Up to this many nodes are contacted concurrently, so that their copies are from nearly the same time."""
 _RESTARTED: Final = {"state": "failed", "reason": "the node was restarted"}
 _SYNONYMS: Final = {"ls": "backup list", "check": "backup verify", "help": "backup --help", "restore": "restore"}
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
 _REPLY_TIMEOUT_S: Final = 3.0
-"""The reply timeout. It is shorter than the transaction pause, which would otherwise expire during the wait."""
+"""The timeout for the requests that pause transactions. It must be shorter than the pause, or the pause would expire
+while this command waits for a reply."""
 _RENEW_INTERVAL_S: Final = 1.0
 
 
@@ -55,7 +56,7 @@ class NoBackup(QuorateError):
 
 @contextmanager
 def _unavailable_as_error() -> Iterator[None]:
-    """Exit with 1 instead of 5 if a service is unreachable, because scheduled jobs treat 5 as a good backup."""
+    """Make an unreachable service exit with code 1. Scheduled jobs take the usual code 5 for a good backup."""
     try:
         yield
     except Unavailable as error:
@@ -163,7 +164,8 @@ def create_command(
 def _parts(
     members: list[dict[str, Any]], cluster: Cluster, start: list[str], silent: set[str], copied: threading.Event
 ) -> dict[str, dict[str, Any]]:
-    """Have all members except the `silent` ones write their parts. Set `copied` once all have copied their stores."""
+    """Have all members except the `silent` ones write their parts of the backup, and return each member's result. Set
+    `copied` once all have copied their stores."""
     found: dict[str, dict[str, Any]] = {
         name: {"state": "failed", "reason": "the node did not answer"} for name in silent
     }
@@ -303,8 +305,8 @@ def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
 
 
 def _read_for_list(archive: Archive, backup_id: str) -> Backup:
-    """Read a backup for the list. One of a newer version is shown without parts, so that it does not hide the
-    others."""
+    """Read a backup for `backup list`. A backup that a newer version has written is shown as empty, so that its error
+    does not hide the other backups."""
     try:
         return read_existing(archive, backup_id)
     except NewerFormat as error:
@@ -335,9 +337,9 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
 
 @contextmanager
 def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all: bool = True) -> Iterator[Backup]:
-    """Yield the backup `backup_id`, or the latest, after verifying it. One in S3 is downloaded for that long.
+    """Verify and yield the backup `backup_id`, or the latest. A backup in S3 is downloaded to a temporary folder.
 
-    Without `needs_all`, redundant parts are left out if there is no room for them.
+    Unless `needs_all` is set, redundant parts are not downloaded if there is no room for them.
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)

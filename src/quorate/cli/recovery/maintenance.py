@@ -97,8 +97,8 @@ def _share(done: int, total: int) -> str:
 
 
 def progress_of(found: dict[str, Any]) -> float:
-    """Return the progress of a node's pass, from 0 to 1. The scan counts as one half, and the comparisons as the
-    other."""
+    """Return the progress of a node's repair, from 0 to 1. Verifying checksums counts as one half, and comparing with
+    peers as the other."""
     verified: float = found["verified"] / max(1, found["partitions"])
     peers = found["peers"].values()
     compared = sum(

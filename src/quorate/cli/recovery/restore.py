@@ -2,7 +2,8 @@
 
 The cluster merges these records with its own, so a restore can be repeated, and the cluster can have any size. A merge
 respects later writes and deletes: in a bucket that is in use, old values would not return, or would appear as siblings.
-So a bucket that holds data is refused without `--merge`. Otherwise the nodes refuse clients' writes until the end.
+So a bucket that holds data is refused without `--merge`. While an empty bucket is restored, the nodes refuse clients'
+writes to it.
 """
 
 from __future__ import annotations
@@ -416,7 +417,8 @@ class _Batch:
         self.count += 1
 
     def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
-        """Return the command and its bucket. It is routed by its first key, whose replicas most of the batch shares."""
+        """Return the command and its bucket. The command goes to a replica of its first key, since most keys in the
+        batch have the same replicas."""
         first, payload = self._arguments[0], encode(b"KV.RESTORE", *self._action, *self._arguments)
         return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
 

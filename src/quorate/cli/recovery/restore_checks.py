@@ -1,7 +1,8 @@
 """Decides which buckets of a backup a restore may load, so that no deleted key returns and no transaction is torn.
 
-Later deletes win in a merge, but a bucket that was deleted or replaced as a whole has no tombstones. Merging it would
-revive its old keys, so it is left out. So is a read-only bucket, which would refuse the records.
+In a merge, the tombstones of later deletes override the backup. But a bucket that was deleted or replaced as a whole
+has no tombstones. Merging it would revive its old keys, so it is left out. So is a read-only bucket, which would refuse
+the records.
 
 Each key that a transaction wrote together with others carries a *trace* flag, so only buckets with traces can be torn.
 Feature level 2 wrote no traces, so all its `conflicts=none` buckets count as having them.
@@ -33,7 +34,7 @@ NAMES_SHOWN_MAX: Final = 20
 
 
 class LeftOut:
-    """Tracks the buckets that a merge leaves out.
+    """Decides which buckets `restore --merge` must skip, and counts the skipped keys.
 
     `state` is a node's reply to `KV.RESTORE BEGIN`. `resumes` is true if the merge continues an interrupted restore.
     """
@@ -109,8 +110,8 @@ def check_deletes_are_known(
     """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup.
 
     `has_keys()` is true if a target bucket holds data. A bucket in another cluster, or with another name, can hold the
-    backup's keys only from an earlier restore. So for such buckets the check only warns if they are empty, or if no
-    tombstones were collected since the backup.
+    backup's keys only from an earlier restore. So for such a bucket the error becomes a warning if the bucket is empty,
+    or if no tombstones were collected since the backup.
     """
     ring, state = backup.newest.cluster().ring, states[0]
     is_own = same_name and state.get("cluster_id") == ring.cluster_id
@@ -127,8 +128,8 @@ def check_deletes_are_known(
 
 
 class Sources:
-    """Classifies the origin of each bucket's records for the nodes. `states` are their replies to `KV.RESTORE
-    BEGIN`."""
+    """Tells the nodes how to merge a bucket's records, by whether they come from a `conflicts=none` bucket and from
+    this cluster. `states` are the nodes' replies to `KV.RESTORE BEGIN`."""
 
     def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
         self._backed_up = backup.newest.cluster()
@@ -149,7 +150,8 @@ class Sources:
 
 
 class PartialRestore:
-    """Checks one restore for partial transactions. The checks raise `CallerError`, unless the risk is `accepted`.
+    """Checks that a restore cannot load half a transaction. The checks raise `CallerError`, unless the operator has
+    `accepted` that risk.
 
     `source` and `target` are the bucket's old and new name, or empty for the whole cluster.
     """
@@ -171,7 +173,7 @@ class PartialRestore:
             raise _refusal(torn, reason, "restore all buckets, without --bucket and --merge")
 
     def must_be_whole(self, bucket: bytes) -> bool:
-        """True if every key of this bucket of the backup must get the backup's value."""
+        """True if `bucket` has had transactions, so that each of its keys must get the backup's value."""
         return bucket in self._loaded
 
     def check_result(self, displaced: int) -> None:
@@ -186,8 +188,7 @@ class PartialRestore:
             )
 
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
-        """Check that a merge cannot mix the cluster's value of one key with the backup's values of the same
-        transaction."""
+        """Check that a merge cannot restore some keys of a transaction while others keep the cluster's values."""
         targets = [self._target or one for one in self._loaded]
         if targets and not holds_writes:
             raise _refusal(targets, "Keys that clients write keep their values", "leave out --no-hold-writes")
@@ -196,7 +197,7 @@ class PartialRestore:
 
 
 def with_trace(body: bytes) -> bytes:
-    """Add a trace to the record `body`, so that the cluster learns that its bucket may have had transactions."""
+    """Flag the record `body` as written by a transaction, so the cluster treats its bucket as transactional."""
     return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 

@@ -33,7 +33,8 @@ _OTHER_PROPERTIES: Final = ("conflicts", "ttl", "durability", "strict")
 _REGIONS: Final = ("regions",)
 """Properties that are set in a separate request, which fails if the target cluster has other regions."""
 _PLACEMENT: Final = ("placement",)
-"""Restored only if a bucket had set it. Buckets that inherit it share their replicas, which setting it would undo."""
+"""`placement` is restored only if the bucket had set it explicitly. Buckets that inherit it share their replicas, and
+setting it on each would separate them."""
 
 
 def restore_properties(
@@ -81,7 +82,7 @@ def restore_properties(
 def _defer_properties(
     in_use: Mapping[bytes, BucketSettings], present: Mapping[str, Any]
 ) -> dict[bytes, BucketSettings]:
-    """Return the `ttl` settings that must wait for the swap, because they would expire clients' writes earlier.
+    """Return the `ttl` settings to apply only after the swap, because they would make the current keys expire sooner.
 
     Raises `CallerError` for a change of `conflicts` that would drop siblings, or break the isolation of transactions.
     """
@@ -105,7 +106,8 @@ def set_after_swap(later: Mapping[bytes, BucketSettings], cluster: Cluster) -> N
 
 
 def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster, applies: bool) -> None:
-    """Restore `read_only` if `applies`, or else report it. Call this after the load, which `read_only` would block."""
+    """If `applies`, make the backup's read-only buckets read-only again. Otherwise report them. Call this after the
+    load, which `read_only` would block."""
     for bucket, settings in table.buckets.items():
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(*cluster) as link:

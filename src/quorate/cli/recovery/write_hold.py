@@ -17,7 +17,7 @@ from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 
 _HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
-"""How often the hold is renewed. The interval is short, because a node that restarts forgets its hold."""
+"""How often the nodes are told again to refuse writes. It is short, because a node that restarts accepts them again."""
 _BUCKETS_MAX: Final = 32
 """If a restore needs to hold more buckets than this, it holds all buckets instead."""
 

@@ -6,7 +6,7 @@
 
 S3 has no hard links, so a part refers to the unchanged files of earlier backups. Two rules keep those safe:
 
-- A part exists only once its list does, and `prune` deletes lists before files.
+- A part exists only once its list of files does, and `prune` deletes lists before files.
 - While a node is a member, only that node deletes its files, and never while it is writing a part.
 """
 
@@ -122,7 +122,8 @@ class S3Archive:
             raise BackupFailed(f"{self} is for backups of another cluster, {others}. Choose another prefix")
 
     def prune(self, node: str, keep: int, members: Collection[str]) -> list[str]:
-        """Remove the backups before the latest `keep` good ones with a part of `node`, and return their ids.
+        """Remove the backups that are older than the latest `keep` good ones, and return their ids. Only backups with a
+        part of `node` count towards `keep`.
 
         Then delete the files that no backup needs: those of `node`, and of nodes that are no longer `members`.
         """
@@ -157,7 +158,7 @@ class S3PartWriter(Writer[ObjectStore]):
         folder = f"files/{folder_of(self.node)}"
         sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
         # Delete files that are newer than the latest part, which are left over from interrupted backups. If such a
-        # backup's file list is still uploaded later, `read_existing` excludes that part.
+        # backup's file list arrives later after all, `read_existing` excludes that part.
         latest = max(own, default="")
         try:
             self.target.delete(name for name in sizes if _is_backup_file(name) and name.split("/")[2] > latest)
@@ -183,7 +184,7 @@ class S3PartWriter(Writer[ObjectStore]):
         self.target.upload(_part_name(self.id, folder_of(self.node)), [body], len(body))
 
     def _discard(self) -> None:
-        """Leave the clean-up to the next backup, because the file list's upload may succeed even after a timeout."""
+        """Do nothing: the file list's upload may succeed even after a timeout, so the next backup cleans up instead."""
 
 
 def drop_redundant_parts(backup: Backup, room_bytes: int) -> None:

@@ -41,7 +41,7 @@ _SETTINGS: Final = (
     (("AWS_REGION", "AWS_DEFAULT_REGION"), r"[\w.-]+", "a name such as us-east-1"),
     (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), _ENDPOINT, "http[s]://HOST[:PORT]"),
 )
-"""Variables that make the library panic if they are malformed, with their pattern and its description."""
+"""The environment variables that crash the S3 library if they are malformed, with their valid patterns."""
 _ADVICE: Final = {
     "NoSuchBucket": "Create the bucket first",
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID",

@@ -75,14 +75,15 @@ class Part(msgspec.Struct, frozen=True):
     receives_hints: bool
     """True if other nodes were still delivering hints to this node, so that it may have lacked writes."""
     epochs: int
-    """An upper bound of the actor epochs that the node has used. A restored cluster must continue above it."""
+    """An upper bound of the epochs in this node's actor ids. A restored cluster must use higher ones, so that no
+    version is reused."""
     files: list[StoredFile]
     feature_level: int = FIRST_LEVEL
     """The cluster's feature level after the copy. Programs that do not support it refuse the part."""
     users: dict[str, User] | None = None
     """The users, with their password hashes. None in backups of Quorate 0.1, whose `metadata` has only their rights."""
     traces: str = ""
-    """The node's record of buckets with transactions (`Traces`), as msgpack in hexadecimal digits. Empty before 0.3."""
+    """The node's list of buckets that have had transactions (`Traces`), as hex-encoded msgpack. Empty before 0.3."""
 
     @property
     def size_bytes(self) -> int:
@@ -95,8 +96,7 @@ class Part(msgspec.Struct, frozen=True):
     def noted_traces(self) -> Traces:
         """Return the node's list of buckets that have had transactions. Raises `CallerError`.
 
-        The list also covers keys that carry no trace flag of their own.
-        """
+        The list also covers keys whose records are not flagged as written by a transaction."""
         if may_lack_traces(self.cluster().level, self.feature_level):
             return UNKNOWN_TRACES
         try:
@@ -123,9 +123,10 @@ class Backup(msgspec.Struct):
     """The names of the first few keys whose records are too large to be restored."""
     buckets: set[bytes] = set()
     traces: dict[bytes, int] = {}
-    """The transaction traces of each `conflicts=none` bucket that has any."""
+    """For each `conflicts=none` bucket that has had transactions, the combined `trace` flags of its records."""
     untraced: set[bytes] = set()
-    """The buckets that may have had transactions before traces existed. A restore gives all their keys a trace."""
+    """The buckets that may have had transactions before records carried a flag for that. A restore flags all their keys
+    as written by transactions."""
 
     @property
     def size_bytes(self) -> int:
@@ -190,9 +191,9 @@ class Backup(msgspec.Struct):
 
 
 def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozenset[str], set[int]]:
-    """Map each set of nodes whose parts all fail to read the same key to the partitions of such keys.
+    """Group the partitions that have unreadable keys by the set of nodes whose parts all lack the same key.
 
-    Gaps that do not overlap do no harm, because another part has the key.
+    A gap in only some parts may do no harm, because another part can have the key.
     """
     ranges = [(node, *_storage_keys(gap)) for node, found in gaps.items() for gap in found]
     lacking: dict[frozenset[str], set[int]] = {}
@@ -205,8 +206,7 @@ def _gaps_by_nodes(gaps: dict[str, list[Gap]], partitions: int) -> dict[frozense
 
 
 def _storage_keys(gap: Gap) -> tuple[bytes, bytes]:
-    """Return the range of storage keys in `gap`. The key of a hint begins with its replica's number, which is
-    removed."""
+    """Return the range of storage keys in `gap`. For hints, the leading replica number is stripped."""
     if gap.space == Space.DATA:
         return gap.start, gap.end
     return (gap.start[2:], gap.end[2:]) if gap.start[:2] == gap.end[:2] else (b"", b"\xff\xff\xff")
@@ -301,8 +301,8 @@ def read_existing(archive: Archive, backup_id: str) -> Backup:
 
 
 def good_backups(archive: Archive, node: str, count: int) -> list[str]:
-    """Return the ids of the latest `count` backups with a part of `node` whose parts in `archive` have every
-    acknowledged write, the latest first."""
+    """Return the ids of the latest `count` good backups that have a part of `node`, the latest first. A backup is good
+    if its parts in `archive` have every acknowledged write."""
     backups = (read_existing(archive, backup_id) for backup_id in reversed(archive.ids()))
     return list(islice((one.id for one in backups if node in one.parts and not one.uncovered()[0]), count))
 

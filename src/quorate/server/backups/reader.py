@@ -5,8 +5,8 @@ replace a damaged one, and the new cluster can have other members and partitions
 
 Hints are read too, because a write that was acknowledged while its replicas were unreachable may exist nowhere else.
 
-A transaction's intent is resolved from its primary key's record. That is correct because transactions pause while the
-nodes copy their stores.
+An intent, the pending write of a transaction, is resolved from the record of that transaction's primary key. That is
+correct because transactions pause while the nodes copy their stores.
 """
 
 from __future__ import annotations
@@ -104,7 +104,8 @@ class BackupReader:
         """The pages of the key that is being read, including those that merges and intents have created."""
 
     def records(self) -> Iterator[StoredRecord]:
-        """Yield the storage key and record of each key in a live bucket epoch. The key has the bucket's plain name."""
+        """Yield the storage key and record of each key, skipping buckets that were deleted or replaced. The storage key
+        has the bucket's name without its epoch."""
         resolves = cache(self._is_last_write_wins)
         body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
         streams = []
@@ -233,7 +234,7 @@ class BackupReader:
 
 
 def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
-    """Return the page log of the collection `key` in one part, as far as it is readable."""
+    """Return the log of changes to the pages of the collection `key` in one part, as far as that log is readable."""
     log, prefix = PageLog(), log_prefix(key)
     with suppress(StorageError):
         for stored_key, entry in snapshot.scan(Space.DATA, prefix, prefix_end(prefix)):
@@ -247,7 +248,7 @@ class BackupPages:
     def __init__(self, snapshots: Iterable[Snapshot]) -> None:
         self._snapshots = list(snapshots)
         self._logs: tuple[bytes, list[PageLog]] = (b"", [])
-        """A cache of one collection's page log in each part, for pages that are not stored on their own."""
+        """The key of the last collection looked up, and its page log in each part. Some pages exist only there."""
 
     def of(self, key: bytes) -> PageSet:
         def rows(page: bytes) -> Rows | None:
@@ -288,7 +289,7 @@ class BackupPages:
 
 
 def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
-    """Return a function that gives `ANY` for a bucket whose records may lack transaction traces, and 0 for others."""
+    """Return a function that gives `ANY` for a bucket that may have had unflagged transactions, and otherwise 0."""
     notes = [part.noted_traces() for part in backup.readable.values()]
     epochs = backup.newest.cluster().bucket_epochs
     all_before = max(one.all_before for one in notes)

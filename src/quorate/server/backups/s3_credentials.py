@@ -1,6 +1,6 @@
 """Checks that the environment names a source of S3 credentials. The S3 library fetches and renews them.
 
-Without a complete source, the library would ask a cloud's metadata service, on whatever network this is.
+Without a complete source, the library would query a cloud's metadata address, even outside that cloud.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ class _GoodBackup(msgspec.Struct):
 
 
 class _Written:
-    """The state of the part that is being written, or was written last."""
+    """The state of this node's current or most recent part of a backup."""
 
     def __init__(self, folder: str, backup_id: str, node: Node, regional: bool) -> None:
         self.folder = folder

@@ -66,7 +66,7 @@ class Progress:
 
 @dataclass
 class Writer(ABC, Generic[Target]):
-    """Writes the part of one node to `target`. `describe(files)` builds the list that completes the part."""
+    """Writes one node's part of a backup to `target`. `describe(files)` builds the `Part`, which is stored last."""
 
     target: Target
     id: str
@@ -100,7 +100,7 @@ class Writer(ABC, Generic[Target]):
             shutil.rmtree(copy, ignore_errors=True)
 
     def _remove_unfinished_parts(self) -> None:
-        """Remove this node's unfinished parts, if the target may be on the disk where the store is copied."""
+        """Remove this node's unfinished parts to free space before the store is copied. Does nothing for S3."""
 
     @abstractmethod
     def _prepare(self) -> dict[str, StoredFile]:
@@ -259,18 +259,19 @@ def _own_parts(folder: Path, node: str) -> dict[str, Path]:
 
 
 def record_good(folder: Path, backup_id: str, node: str) -> None:
-    """Record that a backup has every acknowledged write, which a node cannot tell from its own part alone."""
+    """Mark a backup as having every acknowledged write. A node cannot work that out from its own part alone."""
     with contextlib.suppress(FileNotFoundError):  # The part has failed, or was removed.
         (folder / backup_id / folder_of(node) / GOOD_NAME).touch()
 
 
 def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
-    """Return those of `ids` that are older than the latest `keep` of `good`, which has the latest first."""
+    """Return the `ids` that are older than the latest `keep` backups in `good`, which has the latest first."""
     return [backup_id for backup_id in ids if len(good) >= keep and backup_id < good[keep - 1]]
 
 
 def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> list[str]:
-    """Remove the backups before the latest `keep` good ones with a part of `node`; return their ids. Raises `OSError`.
+    """Remove the backups that are older than the latest `keep` good ones with a part of `node`, and return their ids.
+    Raises `OSError`.
 
     `good_id` is the good backup that the caller has just made. If `folder` lacks some of its parts, the nodes write to
     separate disks, and backups that `record_good` has marked count as good too.

@@ -7,8 +7,9 @@ The file holds secrets, and only its owner can read it.
 A file is `new` until a node has served with it. An empty node with a file that is not new has lost its data, and must
 not assume that the file lists all members.
 
-A decided ring is stored byte for byte (`decided`), because rings are identified by their digests and encoding one again
-could change it (`metadata.paxos.protocol`). All nodes encode a new cluster's first ring identically.
+A ring that consensus has decided is stored byte for byte (`decided`), because rings are identified by their digests and
+encoding one again could change its digest (`metadata.paxos.protocol`). All nodes encode a new cluster's first ring
+identically.
 """
 
 from __future__ import annotations

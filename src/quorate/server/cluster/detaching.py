@@ -1,11 +1,11 @@
 """Turns copies of all nodes into a separate cluster, for staging or a rehearsal.
 
 A copy has the identity and secret of its original, so the original cluster refuses it. Detaching gives its directory a
-new cluster id and secret, and its store a ring of that cluster. Both are derived from the original's, so each copy can
-be converted in place, and copies that are given the same name form one cluster.
+new cluster id and secret, and its store a ring of that cluster. The id and secret are derived from the original's, so
+each copy can be converted in place, and copies that are given the same name form one cluster.
 
-Every step can be repeated, because the identity is written last. The engine is closed without a sync, so a store that
-may have lost writes stays marked as such (`adapters.storage.shutdown_marker`).
+An interrupted run can be repeated, because the identity is written last. The engine is closed without a sync, so a
+store that may have lost writes stays marked as such (`adapters.storage.shutdown_marker`).
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
 
 
 def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> None:
-    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - only this command pays for it
+    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - slow, and needed only here
 
     engine = RocksDbEngine(path, lambda callback: callback())
     try:

@@ -3,8 +3,9 @@
 The store is converted in place, and the files that identify the old format are replaced last. If the process is killed
 in between, the next start continues.
 
-The upgrade derives the membership key from the secret, and a node cannot tell alone whether it was given the right one.
-So until the first rotation, the secret of a later start replaces it, as it did in format 1.
+The upgrade derives the membership key from the cluster secret, and a node cannot tell by itself whether it was given
+the right secret. So until the secret is first rotated, a node that starts with another secret adopts that one, as it
+did in format 1.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
 def plan(configuration: NodeConfiguration, directory: DataDirectory, standing: StartupIdentity) -> Conversion:
     """Plan the conversion without writing anything. Raises `StartupError` if it is not possible."""
     identity, cluster = standing.identity, standing.cluster
-    # Choose the secret in the same order as format 1, which did not store a configured secret.
+    # Prefer the configured secret to the stored one, as format 1 did. It never stored a configured secret.
     named = given_cluster(configuration) or read_cluster_file(directory.cluster_path) or cluster
     secret = configuration.secret or named.secret
     own = read_cluster_file(directory.cluster_path, secret)
@@ -147,7 +148,7 @@ def _has_database(directory: DataDirectory) -> bool:
 
 
 def _engine(path: Path) -> Engine:
-    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - the memory engine does without it
+    from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - not needed for the memory engine
 
     return RocksDbEngine(path, lambda callback: callback())
 
@@ -165,8 +166,9 @@ def _has_old_store(directory: DataDirectory) -> bool:
 
 
 def _stored_ring(directory: DataDirectory, secret: bytes) -> RingValue | None:
-    """The store's ring in format 2. It reads the whole store, to find any damage before the conversion begins."""
-    from quorate.adapters.storage.snapshot import Snapshot  # noqa: PLC0415 - the memory engine does without RocksDB
+    """Return the store's ring, converted to format 2. Also reads the whole store, to find any damage before the
+    conversion begins."""
+    from quorate.adapters.storage.snapshot import Snapshot  # noqa: PLC0415 - not needed for the memory engine
 
     database = directory.store_path / "rocksdb"
     if not _has_database(directory):
@@ -206,8 +208,8 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
     _convert_marker(path)
     with contextlib.closing(_engine(path)) as engine:
         convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
-    # A missing high-water mark normally means that the store is a copy. Format 1 never wrote one, so let the node vote
-    # immediately.
+    # A missing high-water mark normally means that the store is a copy, which keeps the node from voting. But format 1
+    # never wrote one, so let the node vote immediately.
     marker = read_marker(path)
     if marker is not None and marker.witness == Witness.SILENT:
         write_marker(path, replace(marker, witness=Witness.AGREES))

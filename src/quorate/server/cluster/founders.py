@@ -1,15 +1,15 @@
-"""How the nodes of one `--peers` list found exactly one cluster.
+"""Ensures that the nodes in one `--peers` list create exactly one cluster together.
 
-A node with an empty directory is a candidate. It asks all others on its list once a second, and answers their requests.
-If one of them is a member of a cluster, the node asks to join that. Only if all others are candidates with the same
-list does the node with the lowest address found a cluster, with all of them as members. The others find themselves in
-its ring at their next request.
+A node with an empty directory is a candidate. It contacts all others on its list once a second, and answers their
+requests. If one of them is a member of a cluster, the node asks to join that. Only if all others are candidates with
+the same list does the node with the lowest address found a cluster, with all of them as members. The others find
+themselves in its ring at their next request.
 
-A member never becomes a candidate again, unless it loses its disk. So if all nodes were candidates at one moment, no
-remaining disk holds a cluster of this list, and only the first node can create one. The founder proves that moment with
-two answers from each node under the same id: it has all first answers before it requests any second one. A late answer
-from a lost member must not make a candidate a member afterwards. So a node that has answered the first node as a
-candidate ignores members' answers to its earlier requests.
+A member never becomes a candidate again, unless it loses its disk. So if all nodes were candidates at the same moment,
+no disk holds a cluster of this list, and the founder can safely create one. To prove that there was such a moment, the
+founder collects two answers from each node under the same id, and has all first answers before it requests any second
+one. A delayed reply from a member that has since been lost could still turn a candidate into a member. So once a node
+has answered the founder, it ignores members' replies to its earlier requests.
 
 If a node fails:
 
@@ -41,7 +41,8 @@ class _PresentCandidate(NamedTuple):
 
 
 class Founders:
-    """What the node `own` has learned of the others on its list, `own.peers`. Times are monotonic seconds."""
+    """Tracks which nodes in the `--peers` list of the candidate `own` are candidates too. Times are in seconds, on the
+    monotonic clock."""
 
     def __init__(self, own: Candidacy) -> None:
         self._own_candidacy = own
@@ -49,7 +50,7 @@ class Founders:
         self._announced_first_s = -inf
 
     def on_asked(self, candidacy: Candidacy, now_s: float) -> None:
-        """Record that this node has answered another candidate as a candidate."""
+        """Record that this node, while still a candidate, has answered another candidate's request."""
         if candidacy.peer_address == self._own_candidacy.peers[0]:
             self._announced_first_s = now_s
 

@@ -9,11 +9,11 @@
     an empty directory, no option       the start is refused, because a volume may not be mounted
 
 Addresses are not part of the identity. A node that starts at other addresses than the ring has announces them
-(`Standing.own`), and stores them in its cluster file for the next start.
+(`StartupIdentity.own`), and stores them in its cluster file for the next start.
 
-Rejected: letting the command line override the directory. A node started on another's data would silently merge two
-clusters. Also rejected: accepting `--new-cluster` at later starts. Left in a service file, it would create an empty
-cluster as soon as a volume is missing.
+The command line cannot override the directory, or a node started on another's data would silently merge two clusters.
+`--new-cluster` is refused at later starts: left in a service file, it would create an empty cluster as soon as a volume
+is missing.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class StartupIdentity(msgspec.Struct, frozen=True):
     cluster: ClusterFile
     """The cluster file that the node starts with and stores, with the configured password and addresses applied."""
     own: Member
-    """This node, with its configured addresses and the ring's labels."""
+    """This node as a member, with its configured addresses, and the host, zone and weight that the ring has."""
     listen: dict[str, str]
     """The host:port to listen on for `client`, `http` and `peer`."""
     warnings: list[str]
@@ -166,7 +166,8 @@ def empty_directory_error(path: Path) -> StartupError:
 
 
 def refuse_used(directory: DataDirectory, used: bool) -> None:
-    """Raise `StartupError` for `--new-cluster` on a directory that is `used`, or whose cluster has served."""
+    """Raise `StartupError` if `--new-cluster` is given for a directory whose cluster has served clients. If the
+    directory has no cluster file, `used` decides."""
     kept = read_cluster_file(directory.cluster_path)
     if used if kept is None else not kept.new:
         raise StartupError(

@@ -11,8 +11,8 @@ member in one of three ways:
 Until then it writes only DIR/candidate.json, so it can stop waiting at any time. That file preserves the id over
 restarts, so an operator confirms the same node that was listed.
 
-Rejected: joining without an operator (a plan moves data, and one plan for several nodes moves less); members connecting
-to the candidate (it may not be reachable yet).
+Joining needs an operator because it moves data, and one plan for several nodes moves less. The candidate opens the
+connections because members may not be able to reach it yet.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ async def _clusters_at(
 
 
 def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinApplication:
-    """Determine the candidate's identity, and check that it could serve. Writes nothing; raises `StartupError`."""
+    """Build the candidate's application, and check its secret and ports. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
     known = directory.candidate()
     name = configuration.name or (known.name if known is not None else socket.gethostname())
@@ -201,7 +201,8 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinA
 
 
 class Waiting:
-    """One node waiting to join. It calls `emit(event, **fields)` after it has contacted all reachable members."""
+    """Contacts the cluster for a candidate until it becomes a member. Once it has contacted all reachable members, it
+    reports that with `emit(event, **fields)`."""
 
     def __init__(self, application: JoinApplication, emit: Callable[..., Any]) -> None:
         self._application = application
@@ -230,7 +231,7 @@ class Waiting:
         self._ask_tasks: dict[str, asyncio.Task[None]] = {}
         self._asked_up_to = 0
         self._silent_addresses: set[str] = set()
-        """Addresses that did not answer the last question."""
+        """Addresses that did not answer the last request."""
         self._logged_problems: set[tuple[str, str]] = set()
 
     async def run(self, stopping: asyncio.Event) -> NewMembership | None:
@@ -312,7 +313,7 @@ class Waiting:
 
     @property
     def _trusts_one_address(self) -> bool:
-        """True if a refusal must be this node's own mistake: it has only one address to ask, and no answer so far."""
+        """True if a refusal should end the start: the node has only one address to contact, and no answer so far."""
         return not self._has_answer and len(self._application.addresses) == 1
 
     def _on_answer(self, name: str, cluster_id: str, reply: CandidacyReply) -> None:

@@ -1,7 +1,7 @@
 """Keeps a running node's cluster file and secrets up to date with its current ring.
 
-The store also has the ring. The file names the members if the store is lost, and can start any member on a new disk.
-Its writes are atomic, off the event loop, and one at a time; of the rings that arrive during a write, only the newest
+The store also has the ring. The file lists the members if the store is lost, and lets any member start on a new disk.
+Writes to it are atomic, off the event loop, and one at a time; of the rings that arrive during a write, only the newest
 is written. It is written before the first client is served, so a node whose file is `new` has acknowledged nothing.
 Nothing is written into a directory that is no longer the node's, as after an unmount.
 

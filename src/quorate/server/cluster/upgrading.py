@@ -1,9 +1,9 @@
 """Migrate a data directory from below `FEATURE_LEVEL_MIN`, when a node starts on it.
 
-This version cannot work beside nodes of a lower level, so all nodes must be stopped first. A node that still finds one
-of them running keeps its directory as it is, and can be started with the old release again.
+This version cannot run together with nodes of a lower level, so all nodes must be stopped first. A node that still
+finds one of them running keeps its directory as it is, and can be started with the old release again.
 
-1. Everything that can refuse the migration is checked, without writing.
+1. Everything that could prevent the migration is checked, without writing.
 2. identity.json gets the newest format, so every earlier release refuses the directory while it is half migrated.
 3. A store of data format 1 is converted (`format_1`), and the cluster file is written with its migrated ring.
 4. The ring and the vote in the store are migrated to `MIGRATING_LEVEL` (`compat.rings`), and the node starts.
@@ -85,7 +85,7 @@ def check_upgrade(
 
 
 def check_newcomer(configuration: NodeConfiguration) -> None:
-    """Raise `StartupError` if a node with an empty directory is started beside members of a lower level."""
+    """Raise `StartupError` if a node with an empty directory would join members that run at too low a feature level."""
     given = given_cluster(configuration)
     peers = {address: address for address in configuration.join}
     if given is not None and _has_lower_level(Path(configuration.cluster)):
@@ -128,7 +128,7 @@ def _peers_in(cluster: ClusterFile, own_name: str) -> dict[str, str]:
 
 
 def _ask_levels(configuration: NodeConfiguration, peers: Mapping[str, str], cluster_id: str) -> bool:
-    """Raise `StartupError` if one of `peers` (address → name) runs at a lower level. True if any of them runs."""
+    """Return True if any of `peers` (address → name) is running. Raises `StartupError` if one is too old."""
     levels = levels_at(list(peers), cluster_id, peer_tls(configuration)) if peers else {}
     if lower := [peers[address] for address, level in levels.items() if level < FEATURE_LEVEL_MIN]:
         raise StartupError(

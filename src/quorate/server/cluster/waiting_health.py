@@ -1,7 +1,7 @@
-"""/healthz and /readyz of a node that waits to be joined, or rebuilds its store: it is alive, and not ready.
+"""Serves /healthz and /readyz while a node waits to join or rebuilds its store, and reports it as alive but not ready.
 
-Otherwise Kubernetes would restart it again and again, and an operator could not tell a node that waits from
-one that hangs. Every other call gets the same 503. "Not found" would be wrong: this node cannot know.
+Otherwise Kubernetes would restart it again and again, and an operator could not tell a node that waits from one that
+hangs. All other requests get the same 503 as /readyz, because a 404 would wrongly claim that a key is missing.
 """
 
 from __future__ import annotations

@@ -97,11 +97,12 @@ def erase_node(path: Path) -> None:
 
 
 _CREATED_MARK = b"made this directory\n"
-"""Written into the lock file of a directory that a node created, so that a failed first start can be repeated."""
+"""Written into the lock file if a node created the directory. If that start fails, the next one can then tell the empty
+directory from a missing volume."""
 
 
 class DataDirectory:
-    """A data directory that this process holds the lock of, from `open` until `close`."""
+    """A node's data directory, which this process keeps locked from `open` until `close`."""
 
     def __init__(self, path: Path, lock: int, made: bool) -> None:
         self.path = path
@@ -190,7 +191,8 @@ class DataDirectory:
         self.candidate_path.unlink(missing_ok=True)
 
     def reassign(self, identity: Identity) -> None:
-        """Store `identity`. Until its migration is complete, no earlier release can read it. Raises `StartupError`."""
+        """Store `identity`. During a migration it gets the newest format, so that no earlier release opens the
+        directory. Raises `StartupError`."""
         level = identity.feature_level
         self._write(self.identity_path, identity, level if level >= FEATURE_LEVEL_MIN else FEATURE_LEVEL_MAX)
 
@@ -303,7 +305,8 @@ def keep_private() -> None:
 def restrict_to_owner(directory: Path) -> None:
     """Remove other users' access to the data directory, and log that if it already held data.
 
-    Refusing the directory would fail in containers, where it often belongs to another user, and its group needs access.
+    Refusing such a directory instead would break containers, where it often belongs to another user, and its group
+    needs access.
     """
     closed = [path for path in _contents(directory) if _close(path)]
     if _close(directory) and closed:

@@ -1,9 +1,9 @@
 """Heals a damaged store: the node stops, its store is salvaged, and it starts again in the same process.
 
-The node then bootstraps from the other replicas. The damaged files are kept until those have repaired the loss. If no
-replica can, the files stay until an operator deletes them, and until then reading a key that may have been lost is an
-error, never "not found". A damaged log may have held any key, so a node with unreplicated keys does not start until an
-operator accepts the loss.
+The node then refills its partitions from the other replicas. The damaged files are kept until those have repaired the
+loss. If no replica can, the files stay until an operator deletes them, and until then reading a key that may have been
+lost is an error, never "not found". A damaged log may have held any key, so a node with unreplicated keys does not
+start until an operator accepts the loss.
 
 The store is not swapped under a running node, whose caches, hash trees and votes all depend on its content.
 """
@@ -62,7 +62,7 @@ class StoreHealing:
         self.is_only_member = False
         """True if the cluster has no other member."""
         self.found = ""
-        """A description of the damage because of which the node is stopping, or empty."""
+        """A description of the damage that is making the node stop, or empty."""
 
     @property
     def rebuilt_s(self) -> float | None:
@@ -114,7 +114,8 @@ class StoreHealing:
         note.unlink(missing_ok=True)
 
     def watch(self, node: Node, engine: RocksDbEngine, stopping: asyncio.Event) -> None:
-        """Add the task that reports damage, and sets `stopping` to have it healed. The node must have started."""
+        """Start a background task that checks for damage, and sets `stopping` to trigger a rebuild. Call it after the
+        node has started."""
         damage, bootstrapping = node.storage.records.damage, bool(node.bootstrap.partitions)
         before = ""
 
@@ -182,8 +183,8 @@ class StoreHealing:
             self._rebuild_obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 
     def _check_ledger(self, snapshot: Snapshot) -> None:
-        """Refuse to rebuild a single node's store if its ring is unreadable. No other member has its buckets and
-        users."""
+        """Refuse to rebuild the store of a cluster's only member if its ring is unreadable, because no other copy of
+        the bucket properties and users exists."""
         if self.is_only_member:
             with suppress(StorageError):
                 if snapshot.get(Space.META, LEDGER_KEY) is not None:

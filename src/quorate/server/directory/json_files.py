@@ -85,7 +85,7 @@ def reason(error: OSError) -> str:
 
 @contextmanager
 def raise_os_errors_as(kind: type[QuorateError], what: str, advice: str = "") -> Iterator[None]:
-    """Turn an `OSError` of the block into `kind`, with the message "`what`: its reason. `advice`"."""
+    """Turn an `OSError` in the block into the exception `kind`, with a message of `what`, the reason and `advice`."""
     try:
         yield
     except OSError as error:

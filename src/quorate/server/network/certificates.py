@@ -1,4 +1,4 @@
-"""Loads and reloads the certificates that a node shows to clients and to other nodes, and the CAs for theirs.
+"""Loads and reloads the certificates that a node shows to clients and to other nodes, and the CAs that it trusts.
 
 Files are checked before they are used. If new files are unusable, the node logs that and keeps the previous
 certificate. Open connections always keep theirs.
@@ -95,7 +95,7 @@ def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        # Pass an empty password, or OpenSSL would prompt on the terminal for that of an encrypted key.
+        # Pass an empty password, or OpenSSL would prompt for one on the terminal if the key is encrypted.
         context.load_cert_chain(path, key, password="")
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -152,7 +152,7 @@ class ClientTls:
         return cls(configuration) if configuration.tls_certificate else None
 
     def fault(self, client_address: str, http_address: str) -> str:
-        """Why clients that connect to these addresses refuse the certificate; empty if they do not."""
+        """Return why clients that connect to these addresses would refuse the certificate, or "" if they accept it."""
         certificate = self.certificate
         told = [split_address(address)[0] for address in (client_address, http_address)]
         hosts = [told[0]] if is_loopback(told[1]) else list(dict.fromkeys(told))

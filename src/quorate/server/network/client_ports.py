@@ -32,9 +32,10 @@ REFUSALS: Final = {
 """The error that each protocol sends to a client that connects without TLS."""
 DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
-"""How long a stopping node waits for in-doubt pops and transactions. The files in `deploy/` allow 30 s for a stop."""
+"""How long a stopping node waits for pops (such as BLPOP) and transactions whose outcome is still unknown. The service
+files in `deploy/` allow 30 s for a stop."""
 _RECORDING_S: Final = 0.5
-"""How long a stopping node keeps serving after its last pop, so that queue workers can register popped jobs."""
+"""How long a stopping node keeps serving after its last pop, so that queue workers can record the jobs they took."""
 _POLL_INTERVAL_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
@@ -112,10 +113,10 @@ def _bind_error_text(error: OSError, port: int) -> str:
 
 
 async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
-    """Stop serving pops such as BLPOP, and hand over the leadership of this node's groups. Other commands still run.
+    """Stop serving pops such as BLPOP, and hand the leadership of replica groups to peers. Other commands still run.
 
-    A queue worker may pop a job on one connection and register it on another, so all connections must outlast the last
-    pop.
+    A queue worker may pop a job on one connection and mark it as taken on another, so all connections must outlast the
+    last pop.
     """
     server.is_stopping = True
     now_s = asyncio.get_running_loop().time
@@ -131,8 +132,8 @@ async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
 async def drain(server: RespServer | HttpServer) -> None:
     """Finish the requests in progress and send their replies, for at most `DRAIN_MS`. Then close all connections.
 
-    A TLS connection stays until the client confirms the close, which idle clients never do, so this polls for unsent
-    output.
+    A TLS connection stays open until the client confirms the close, which idle clients never do. So this polls for
+    unsent output instead of waiting for connections to end.
     """
     empty = asyncio.Event()
     server.on_empty = empty.set

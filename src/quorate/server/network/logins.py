@@ -17,7 +17,8 @@ from quorate.base.ports import Clock
 from quorate.node.node import Node
 
 NICENESS: Final = 5
-"""The password thread has a lower priority, because anyone can keep it busy, but not so low that logins time out."""
+"""The nice value of the password thread. Its priority is low because anyone can keep it busy, but not so low that
+logins time out."""
 
 
 class PasswordThread:
@@ -48,7 +49,7 @@ class PasswordThread:
 
 
 def make_logins(node: Node, clock: Clock, scheduler: LoopScheduler, password: str) -> Logins:
-    """Checks logins against the users in `node`'s ring, and the `password` of the user `default` (empty: none)."""
+    """Return a `Logins` that accepts the users in `node`'s ring, and the user `default` with `password`, if set."""
     audit = Audit(scheduler, node.count)
     logins = Logins(clock, scheduler, password or None, audit, PasswordThread(scheduler.deliver).run)
 

@@ -1,4 +1,4 @@
 """The background tasks of a node's process, such as logs, signals and compaction. None may block the event loop.
 
-They are independent of each other, so read any of them first.
+The modules do not depend on each other, so read them in any order.
 """

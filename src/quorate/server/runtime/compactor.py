@@ -35,11 +35,11 @@ AFTER_FAILURE_S: Final = 300.0
 log = logging.getLogger("quorate.storage")
 CHECK_INTERVAL_MS: Final = 100
 SLOW_TRANSFERS_AT: Final = 0.4
-"""At this share of the backlog that makes RocksDB block, the node slows down background transfers."""
+"""The write backlog at which the node slows down background transfers. At a backlog of 1, RocksDB blocks all writes."""
 SLOW_DOWN_AT: Final = 0.55
-"""At this share of the backlog that makes RocksDB block, the node refuses clients' writes as overloaded."""
+"""The write backlog at which the node refuses clients' writes as overloaded."""
 READ_ONLY_AT: Final = 0.75
-"""At this share of the backlog, the node also refuses writes from other nodes, which store hints instead."""
+"""The write backlog at which the node also refuses writes from other nodes, which store hints instead."""
 _REASON: Final = "the disk cannot keep up with the writes"
 
 

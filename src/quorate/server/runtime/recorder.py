@@ -20,7 +20,7 @@ from quorate.node.node import Node
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")
 _NOT_EVENTS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
-"""Loggers that are not recorded, because they log single requests and would displace all other lines."""
+"""Loggers that are left out of the dashboard's history, because their per-request lines would crowd out the rest."""
 
 
 class _Totals(NamedTuple):

@@ -69,13 +69,13 @@ def watch_stop(
 
 
 def watch_terminal() -> Callable[[], bool]:
-    """Returns a function that checks whether this process's current terminal has been closed."""
+    """Return a function that tells whether the terminal of this process has been closed since this call."""
     had_terminal = os.isatty(STDIN)
     return lambda: had_terminal and not os.isatty(STDIN)
 
 
 async def unless_stopped(event: asyncio.Event, stopping: asyncio.Event, timeout_s: float | None = None) -> bool:
-    """Wait for `event`. False after the time limit, or if the process is asked to stop first."""
+    """Wait for `event`, and return True. Return False if the timeout expires or the process is asked to stop first."""
     waits = [asyncio.ensure_future(one.wait()) for one in (event, stopping)]
     await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     for wait in waits:

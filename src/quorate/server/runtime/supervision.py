@@ -1,7 +1,7 @@
 """Passes clients' requests about local nodes to the supervisor, `quorate up`.
 
-It uses the existing pipes: the node sends an event on stdout, and reads the reply on stdin. Orders to cut or restore
-its peer connections arrive the same way. The number of pending requests and their waiting time are bounded.
+It uses the pipes to the supervisor: the node sends an event on stdout, and reads the reply on stdin. Orders to cut or
+restore its peer connections arrive the same way. The number of pending requests and their waiting time are bounded.
 """
 
 from __future__ import annotations

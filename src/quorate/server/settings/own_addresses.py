@@ -7,8 +7,8 @@ address.
 The node advertises its entry, and the entry's host to clients. It listens there if the host is an address, and on all
 interfaces if it is a name. A new node with `--join` uses the address from which it reaches the first listed member.
 
-Rejected: listing the machine's interfaces (the standard library cannot); binding a socket to the address (hosts with
-`net.ipv4.ip_nonlocal_bind` can bind any).
+The standard library cannot list a machine's interfaces. Trying to bind the address would not work either, because hosts
+with `net.ipv4.ip_nonlocal_bind` can bind any address.
 """
 
 from __future__ import annotations

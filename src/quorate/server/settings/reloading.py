@@ -38,7 +38,7 @@ RELOADABLE: Final = (
 )
 """The settings that can be changed while the node runs."""
 FILE_ONLY: Final = ("tls_optional",)
-"""The changeable settings that only the configuration file may change, and clients may not."""
+"""The reloadable settings that only the configuration file can change. CONFIG SET refuses them."""
 LABELS: Final = ("host", "region", "weight", "zone")
 """The settings that are stored in the ring, so that only an operator's command can change them."""
 
@@ -140,9 +140,10 @@ def _as_text(value: object) -> str:
 
 
 def label_changes(configuration: NodeConfiguration, member: Member) -> list[tuple[str, str]]:
-    """Return pairs of a configured label that differs from the ring, and the command that would change the ring.
+    """Return a (description, command) pair for each configured host, zone, region or weight that differs from the ring.
+    The command would apply it.
 
-    Labels that are not configured are ignored.
+    Settings that the configuration leaves out are ignored.
     """
     found = []
     places = {label: getattr(configuration, label) for label in ("host", "zone")}

@@ -1,8 +1,9 @@
-"""Reads keys page by page, as the commands that would rebuild them. The comparison reads both sides in this form.
+"""Reads keys page by page, and yields the commands that would rebuild them. The import compares Redis and Quorate in
+this form too.
 
 DUMP and replication are not used: they need a parser for every version of RDB, and hosted services disable them.
 
-A HyperLogLog is a string in Redis. Both stores hash alike, so its registers carry over.
+A HyperLogLog is a string in Redis. Quorate hashes elements as Redis does, so the registers can be copied.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
 
 
 def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[Content]:
-    """Read `keys` from Quorate, assuming that they have the types in `kinds`, which saves a quorum read for each."""
+    """Read the copies of `keys` from Quorate. It trusts the types in `kinds`, to save a quorum read per key."""
     replies = server.pipeline_commands(command for key in keys for command in _reads_of_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
@@ -82,7 +83,7 @@ def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys:
 
 
 def _plan_of_copy(kind: Any) -> Plan:
-    """Plan how to read a key from Quorate. The key's size is not needed, because a node limits its own replies."""
+    """Plan how to read a key from Quorate. The key's size is not needed, because nodes limit their reply sizes."""
     return Plan(PageSizer(first_count(kind)))
 
 
@@ -210,7 +211,7 @@ class Plan(NamedTuple):
 def first_count(kind: Any) -> int:
     """Return the size of the first page for a key of type `kind`.
 
-    Lists and streams start small: Quorate refuses a range that is too large, whereas it only shortens a scan.
+    Lists and streams start small, because Quorate refuses a range read that is too large. A scan is only shortened.
     """
     return FIRST_COUNT if kind in (b"list", b"stream") else COUNT_MAX
 

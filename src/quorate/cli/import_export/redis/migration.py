@@ -1,4 +1,4 @@
-"""The passes of an import from Redis: copy all keys, delete those that have gone since, and compare.
+"""The passes of an import from Redis: copy all keys, delete the copies of keys that Redis has deleted, and compare.
 
 Redis keeps serving, so keys may change during the copy. The comparison copies a differing key again. Only the
 comparison reports refused keys, so every run tries such keys again.
@@ -177,7 +177,7 @@ class _Migration:
         self.examples: list[str] = []
 
     def run(self) -> Result:
-        # A Redis may have fewer than 16 databases, and refuses to select the others.
+        # Skip empty databases other than 0: Redis may have fewer than 16, and refuses to select one that it lacks.
         shards = [shard for shard in self._source.shards if shard.keys or not shard.database]
         total = sum(shard.keys for shard in shards)
         with progress_bar(total, time_left=True) as show:

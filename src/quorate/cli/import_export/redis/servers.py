@@ -44,11 +44,12 @@ class KeyRefused(CallerError):
 
 @dataclass(eq=False, repr=False)
 class Server:
-    """A RESP server with two connections, so that `call` can fetch more of a key while `pipeline_commands` is receiving
-    other keys.
+    """A client of one RESP server. It has two connections, so that `call` can fetch a key's next page while
+    `pipeline_commands` is still receiving other keys.
 
-    With a `run_id`, it refuses to reconnect to a restarted server: its cursors would skip keys, and if it has lost its
-    data, the import would delete the only copy. `advice` is shown if the server closes a connection without a reply.
+    With a `run_id`, it refuses to reconnect to a restarted server: the old SCAN cursors would skip keys, and if the
+    server has lost its data, the import would delete the only copy. `advice` is shown if the server closes a connection
+    without a reply.
     """
 
     name: str
@@ -69,8 +70,8 @@ class Server:
         return reply
 
     def pipeline_commands(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
-        """Pipeline `commands`, and yield their replies, including errors. After an exception, call `close` to drop the
-        rest."""
+        """Pipeline `commands`, and yield their replies, including errors. After an exception, call `close` to discard
+        the unread replies."""
         window, count = bytearray(), 0
         for command in commands:
             window += encode(command)

@@ -1,7 +1,8 @@
-"""The Redis that is copied: its primaries and databases, the slots of a Redis Cluster, and whether it is fit to copy.
+"""The Redis that an import copies: its primaries, databases and cluster slots, and checks that it is safe to read.
 
 Redis counts the replies that a client has not yet read against `maxmemory`, and evicts keys to make room for them. So
-the import sizes its requests by the free memory, and stops at the first eviction, before it deletes the key's copy.
+the import sizes its requests by the free memory, and stops at the first eviction. Otherwise it would take the evicted
+key for deleted, and delete its copy.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Shard(NamedTuple):
     health: HealthWatcher
     keys: int
     has_expiry_times: bool
-    """True if the server has PEXPIRETIME. Before Redis 7, it reports only a key's remaining time."""
+    """True if the server supports PEXPIRETIME. Before version 7, Redis reports only a key's remaining TTL."""
     has_field_ttls: bool
 
 
