@@ -3,6 +3,6 @@
 Each parses requests, calls `quorate.data`, and encodes replies. None decides what a command writes, so a command means
 the same in every protocol. Start with `logins`.
 
-Each of these imports only those listed before it: the shared modules, `resp/`, `http/`, `dynamodb/`, and `http_server`,
-which serves the last two on one port.
+Imports go one way. Each part imports only earlier ones in this list: the shared modules, `resp/`, `http/`, `dynamodb/`,
+and `http_server`, which serves the last two on one port.
 """

@@ -27,8 +27,8 @@ _MINUS: Final = 0x2D
 def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
     """Parse an integer between `least` and `most`, inclusive.
 
-    Errors begin with Redis's `wording`, which client libraries match. If the number is out of range, they begin with
-    `beyond` instead, if given.
+    The error message begins with `wording`, which is Redis's text, because client libraries match it. If `beyond` is
+    given, it replaces `wording` for a number that is out of range.
     """
     end = len(text)
     begin = 1 if end and text[0] == _MINUS else 0

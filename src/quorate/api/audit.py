@@ -2,8 +2,8 @@
 
 Each line has the event, the user, the address and the result. The logger `quorate.audit` ignores `log_level`.
 
-Every action of an operator is logged. Logins and denials can come in floods, so the first of a kind is logged, and its
-repeats are counted and logged every `REPEATED_MS`.
+Every action of an operator is logged. Logins and denials can come in floods, so only the first of several identical
+events gets a line, and the number of repeats is logged every `REPEATED_MS`.
 
 A login shows the user's name only if that user exists, because any other name may be a password in the wrong field.
 """
@@ -21,8 +21,8 @@ from quorate.net.address import without_passwords
 
 REPEATED_MS: Final = 60_000.0
 KINDS_MAX: Final = 256
-"""The most kinds of events that get their own repeat counter. Further kinds share one counter. Denied requests are an
-exception: they get up to this many extra counters, one for each user and address."""
+"""How many distinct events can have their own repeat counter. Beyond that, events share one counter, except that denied
+requests get up to this many extra counters, one for each user and address."""
 VALUE_LENGTH_MAX: Final = 256
 OTHER_USERS: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
@@ -34,6 +34,7 @@ log = logging.getLogger("quorate.audit")
 log.setLevel(logging.INFO)
 
 _Kind = tuple[str, str, str, str]
+"""What makes two events identical: the event's name, the user, the host, and the action or result."""
 
 
 class Audit:

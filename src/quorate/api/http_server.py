@@ -49,8 +49,8 @@ _REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a refused body is read and discarded, so that its sender receives the error."""
 _NEVER_S = 10 * 365 * 86_400
-"""Disables aiohttp's idle timer, which does not see direct requests. `HttpConnection.overdue` closes idle
-connections."""
+"""Disables aiohttp's idle timer, which does not see the requests that bypass aiohttp. `HttpConnection.overdue` closes
+idle connections."""
 _MISSING = Refusal("no password was given")
 log = logging.getLogger("quorate.http")
 
@@ -151,8 +151,7 @@ class HttpServer(ServerState, web.Server):
             self.log_slow(request.method, target, address, duration_ms)
 
     def _id_of(self, request: web.BaseRequest) -> str:
-        """The client's `X-Request-Id` if it is valid, so that its logs can be matched with the node's, or else a new
-        id."""
+        """Return the request's id. A valid `X-Request-Id` is reused, so that the client's logs match the node's."""
         given = request.headers.get("X-Request-Id")
         if given is None or not _REQUEST_ID.fullmatch(given):
             return self.next_request_id()

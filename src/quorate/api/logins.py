@@ -5,9 +5,9 @@ off the event loop, one at a time. Every wrong password is hashed slowly too, an
 known one. Valid credentials are cached as keyed digests, because HTTP clients send them with every request.
 
 Guessing is rate-limited: an address may fail `FREE_FAILURES` times, and then once every `FAILURE_MS`. Further logins
-are delayed *before* they are checked, because a guesser would reconnect as soon as a refusal is late. The addresses
-with the fewest failures are hashed first, so a guesser cannot lock out clients from other addresses. Users are never
-locked, since anyone could then lock any user out.
+are delayed *before* they are checked. Delaying only the refusals would not help, since a guesser would treat a slow
+reply as a refusal and reconnect. Passwords from the addresses with the fewest failures are hashed first, so a guesser
+cannot lock out clients from other addresses. Users are never locked, since anyone could then lock any user out.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ Worker = Callable[[Callable[[], Any], Callable[[Any], None]], None]
 
 
 class Login(msgspec.Struct, frozen=True):
-    """The identity that a client has proved."""
+    """The user that a client has authenticated as, and the password that it used."""
 
     account: Account
     salt: bytes = b""

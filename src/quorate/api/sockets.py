@@ -4,7 +4,7 @@ The TLS handshake accepts clients without a certificate, so that they get an exp
 It rejects a certificate from the wrong CA.
 
 TLS buffers up to half a megabyte for each connection. To deny that memory to unauthenticated clients, a socket's
-receive buffer stays small until `take_in_more` is called.
+receive buffer stays small until the client has logged in.
 """
 
 from __future__ import annotations

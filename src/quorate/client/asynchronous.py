@@ -41,7 +41,7 @@ _CHANGE_POLLS_MAX = 6_000
 _POLLS_PER_STATUS = 20
 _RING_POLLS_MAX = 20
 _GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
-"""A change of these properties takes effect only when the new replicas have the data."""
+"""The bucket properties whose changes take effect only once the new replicas have the data."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
 _RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"

@@ -209,7 +209,7 @@ class Changes:
             ) from None
 
     async def _wait(self, waiter: Calls) -> bool:
-        """Wait at a node for the next change. False if that fails, as it does with Quorate 0.10."""
+        """Long-poll a node until the next change. Returns False if that fails, as it always does with Quorate 0.10."""
         arguments = [self._bucket, b"WAIT", b"%d" % _WAIT_MS, *[b"PARTIAL"] * self._partial]
         try:
             # Use a long time limit: one attempt gets only an eighth of it (`Router.attempt_ms`), and must outlast the

@@ -4,8 +4,9 @@ A lock is a key with a TTL in a `conflicts=none` bucket. It is written only if i
 only if it is unchanged. Its value names the holder, so a client recognises its own unanswered write.
 
 The *fencing token* is the hybrid logical clock time of the write that took the lock. In such a bucket, each write of a
-key has a later time than all earlier ones, regardless of wall clocks. Nodes forget a deleted key only after `grace`,
-when all their clocks are past it. So the tokens of a name only grow, and unused names leave nothing behind.
+key has a later time than all earlier ones, regardless of wall clocks. Nodes forget a deleted key only after the `grace`
+period, when all their clocks are past its last write. So the tokens of a name only grow, and unused names leave nothing
+behind.
 """
 
 from __future__ import annotations

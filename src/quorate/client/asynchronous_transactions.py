@@ -1,4 +1,4 @@
-"""Transactions of the asynchronous client. A run records its reads and writes, and one KV.TRANSACT commits them."""
+"""Transactions of the asynchronous client. Reads and writes are recorded locally, and one KV.TRANSACT commits them."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Transaction:
             raise CallerError("this transaction has ended; use it only inside its function")
 
     async def _commit(self) -> Replies | None:
-        """End the run. Return None on success, or the keys' current values after a conflict."""
+        """Try to commit. Return None on success, or the keys' current values after a conflict."""
         self._open = False
         if not self._writes and self._reads.keys() <= self._snapshot.keys():
             return None

@@ -3,7 +3,7 @@
 Their coroutines await nothing but `Calls`. With `SyncCalls`, which blocks instead of suspending, a coroutine therefore
 runs to its end in one step, on the caller's thread.
 
-Rejected: running the asynchronous client on a hidden event loop. Each call would pay for a switch of threads.
+A hidden event loop for the asynchronous client would also work, but each call would pay for a thread switch.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ class Blocking(Generic[Inner]):
         self._inner = inner
 
 
-# Jedi finds a method's parameters only by following `call`. It does so if these types are quoted, and if `*arguments`
-# has no annotation.
+# Jedi, the completion engine of many editors, finds a wrapped method's parameters only by following `call`. It does so
+# only if these types are quoted, and `*arguments` has no annotation.
 Wrapped: TypeAlias = "Callable[Concatenate[Inner, P], T]"
 Method: TypeAlias = "Callable[Concatenate[Blocking[Inner], P], T]"
 

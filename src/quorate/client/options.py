@@ -1,6 +1,6 @@
-"""Reads the arguments of `connect`: addresses or a URL, or else the environment variables of the command line.
+"""Parses the arguments of `connect`: addresses or a URL, or else the environment variables that `quorate` also reads.
 
-The variables count only if no address is given. Otherwise one cluster's password could be sent to another.
+The variables are used only if no address is given. Otherwise one cluster's password could be sent to another.
 No error repeats a part of a URL that could be a password.
 """
 

@@ -117,7 +117,8 @@ class TypedCodec:
         if not self._add(fields, new, meaning):
             if self._reencode(data) != meaning:
                 raise refusal(fields[0].path, "a validator of this type changes the value on every read")
-            # Drop any field that changes the decoded value. It is an alias of a known field, and would undo the update.
+            # Drop any stored field that changes the decoded value: it is an alias of a known field, and would undo the
+            # update.
             fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
         check_agreement(fields)
         return msgspec.json.encode(new)

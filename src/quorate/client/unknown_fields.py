@@ -81,7 +81,7 @@ def _pairs(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any
 
 
 def _agree(one: Any, other: Any) -> bool:
-    """True if the two are equal in all fields that both have."""
+    """True if two JSON values are equal in all fields that both have."""
     if isinstance(one, dict) and isinstance(other, dict):
         return all(_agree(value, other[name]) for name, value in one.items() if name in other)
     if isinstance(one, list) and isinstance(other, list):

@@ -61,7 +61,8 @@ class _Get(NamedTuple):
 
 
 def _table_name(label: str, quoted: Callable[[], str]) -> str:
-    """Validate a key of `RequestItems`, and return the table's name. `quoted` renders `RequestItems` for the error."""
+    """Validate a key of `RequestItems`, and return the table's name. `quoted` returns the text of `RequestItems` for an
+    error message."""
     try:
         name: str = checked_request(_TABLE_NAME_SHAPE, {"TableName": label})["TableName"]
     except TableError:
@@ -77,7 +78,8 @@ def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
 async def try_each(
     call: Call, parts: Sequence[T], run: Callable[[Session, T], sessions.Operation[R]]
 ) -> list[R | Exception]:
-    """Run all parts, and return the result or error of each. Raises if an outcome is unknown."""
+    """Call `run` on each entry of a batch, and return each one's result or error. Raises `Failed` if any entry has an
+    unknown outcome."""
 
     async def attempt(part: T) -> R | Exception:
         session = call.session.fork()
@@ -94,6 +96,7 @@ async def try_each(
 
 
 def _unless_all_failed(results: list[R | Exception]) -> list[R | Exception]:
+    """Return `results` unchanged, or raise the first error if every entry of the batch has failed."""
     if isinstance(results[0], Exception) and all(isinstance(result, Exception) for result in results):
         raise results[0]
     return results

@@ -32,7 +32,7 @@ ATTRIBUTES: Final = Shape(dict)
 
 
 class ReadResult(Document):
-    """Marks the reply to read-only PartiQL statements, since the operation's name does not tell reads from writes."""
+    """The reply to PartiQL statements that only read. It needs its own type, because the same operations also write."""
 
 
 class Call(NamedTuple):
@@ -59,4 +59,4 @@ class Operation(NamedTuple):
     shape: Shape
     is_audited: bool = False
     has_older_wording: bool = False
-    """True if the operation reports errors in `TableError.older_wording`."""
+    """True if DynamoDB words this operation's errors in its older style (`TableError.older_wording`)."""

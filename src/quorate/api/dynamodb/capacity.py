@@ -29,7 +29,7 @@ class CapacityMeter:
         """Table → (kind of index, name of index) → units. The table itself is listed under two empty strings."""
         self.is_wanted = self._detail != "NONE"
         self.labels: dict[str, str] = dict(request.get(ARNS, ()))
-        """How the request has named each table, if not by its plain name. The reply names it in the same way."""
+        """Maps a table's name to the ARN by which the request referred to it. The reply uses the same ARN."""
 
     def read(self, table: Table, size: int, consistent: bool, index: Index | None = None) -> None:
         units = max(1, -(-size // _READ_UNIT_BYTES))

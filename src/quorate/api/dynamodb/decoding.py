@@ -1,7 +1,7 @@
 """Turns the body of a request, which may be compressed, into a checked document, within bounds on time and memory.
 
-A large body is measured first, and its decoded form is charged to the clients' memory budget. If it has many values, it
-is decoded part by part, and its items are checked in steps. Other requests run in between.
+For a large body, the decoded size is estimated first, and charged to the clients' memory budget. A body with many
+values is decoded part by part, and its items are checked in steps. Other requests run in between.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _WITH_MANY_ITEMS: Final = ("BatchWriteItem", "TransactWriteItems", "BatchExecute
 _SINGLE_BYTES_MAX: Final = 4 * MIB
 """The limit on the JSON of one item, and of a request for one item. It bounds the time of one decoding step."""
 _PART_BYTES: Final = 256 * KIB
-"""A larger part of a request is split before it is decoded, unless it is an item."""
+"""A JSON list or object above this size is decoded one element at a time, unless it is a single item."""
 _FEW_VALUES: Final = 4_096
 """A request with at most this many values is decoded and validated in a single step."""
 _MAPS_OF_VALUES: Final = ("Item", "Key", "Keys", "ExclusiveStartKey", "ExpressionAttributeValues")

@@ -1,4 +1,4 @@
-"""Builds a table's description from the parameters of CreateTable, and changes it by those of UpdateTable."""
+"""Builds a table's description from the parameters of CreateTable, and applies the changes of UpdateTable."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ALTERNATIVES: Final = {
     "Kinesis": "Enable the table's stream instead",
     "ResourcePolicy": UNSUPPORTED["ResourcePolicy"],
 }
-"""The advice for an unsupported operation, by a part of its name."""
+"""Maps a substring of an unsupported operation's name to the advice in its error message."""
 _SETTINGS: Final = ("BillingMode", THROUGHPUT, "OnDemandThroughput", "WarmThroughput", "TableClass")
 _UNITS_MAX: Final = 10**12
 _UNITS_PER_SHARD: Final = 1_000

@@ -1,7 +1,8 @@
 """Answers HTTP requests that have the header `X-Amz-Target`.
 
-With a password, a request must be signed with a user's access key (`metadata.access_keys`). The key's id cannot be
-guessed, and is checked before the body is read. Only the dashboard sends no signature: the HTTP server logs it in.
+If the cluster has a password, a request must be signed with a user's access key (`metadata.access_keys`). The key's id
+cannot be guessed, and is checked before the body is read. Only the dashboard sends no signature: it uses ordinary HTTP
+authentication.
 
 Without a password, any credentials are accepted, and so is any host name, such as that of a Compose service. The check
 of host names protects against web pages (`api.http.guard`), and browsers send `Origin` with every POST. So only
@@ -83,7 +84,7 @@ class Endpoint:
     ) -> web.StreamResponse:
         """Answer a request that aiohttp has parsed. `login` is set for the dashboard, which does not sign requests.
 
-        The caller then releases the memory that the connection has reserved.
+        Afterwards, the caller must release the memory that the connection has reserved.
         """
         server, headers = self._server, request.headers
         try:
@@ -186,7 +187,8 @@ class Endpoint:
     def _encode_and_reserve(self, connection: HttpConnection, target: str, reply: Reply) -> tuple[int, bytes]:
         """Encode a reply, release the request's memory, and reserve memory for the reply.
 
-        If there is no room, a read is throttled. A write may already be done, so its connection is closed instead.
+        If no memory is left, a read gets a throttling error. A write may already be done, so its connection is closed
+        instead.
         """
         status, body = self._encoded(reply)
         connection.release()

@@ -1,4 +1,5 @@
-"""Translates the parameters that came before expressions, such as `Expected`, into the trees of expressions."""
+"""Translates DynamoDB's legacy parameters, such as `Expected`, into the syntax trees that expressions are parsed
+into."""
 
 from __future__ import annotations
 

@@ -27,8 +27,8 @@ from quorate.interface.store import OTHER_SEGMENT, partitions_of_segment
 _BAD_START: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
 _INDEX_SEGMENTS_MAX: Final = 32
-"""Each segment of a scan reads all entries of an index. With more segments than this, reading a part of the table
-may cost less.
+"""A parallel scan of an index with more segments than this reads the table instead. That may cost less, because each
+segment would otherwise read all entries of the index.
 """
 
 

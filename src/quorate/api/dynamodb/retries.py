@@ -42,10 +42,13 @@ _WRITES: Final = (
 )
 _TEMPORARY: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8
+"""The length of the request id that is derived from a cache key."""
 _NUMBER: Final = re.compile(r"attempt=([0-9]{1,9})")
 
 
 class _Entry:
+    """The latest attempt at one request: its number, its reply, and the retries that wait for that reply."""
+
     __slots__ = ("number", "reply", "size", "waiting")
 
     def __init__(self, number: int) -> None:
@@ -90,7 +93,7 @@ class Retries:
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._store_reply(key, entry)
-        # An operation on a table has several steps, so it may be partly done after any error.
+        # Creating, updating or deleting a table takes several steps, so it may be partly done after any error.
         elif reply.error in _TEMPORARY and not attempt.is_retry and not target.endswith("Table"):
             self._store_reply(key, entry)
         while entry.waiting:

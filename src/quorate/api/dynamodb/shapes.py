@@ -20,6 +20,7 @@ from quorate.data.tables.values import wrong_json_type
 
 _ERRORS_MAX: Final = 10
 _SHOWN_MAX: Final = 2_048
+"""The most characters of a value that an error message quotes."""
 _SHOWN_ELEMENTS_MAX: Final = 9
 _NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
@@ -44,7 +45,7 @@ class Shape(msgspec.Struct, frozen=True):
     element: Shape | None = None
     """The shape of each element of a list or map. If it is None, the operation validates the elements."""
     name: str = ""
-    """The name under which errors quote a structure."""
+    """The structure's type name, which error messages show when they quote its value."""
 
 
 class _Errors(list[str]):
@@ -61,7 +62,7 @@ def structure(*required: str, **members: Shape) -> Shape:
 
 
 def required(**members: Shape) -> Shape:
-    """A structure that needs all its members."""
+    """The shape of a structure in which every member is required."""
     return structure(*members, **members)
 
 

@@ -59,7 +59,7 @@ class _SingleItemStatement(NamedTuple):
 
 async def execute_statement(call: Call, request: Document) -> Document:
     statement = _parse_request(request)
-    request["TableName"] = statement.table  # For the audit log.
+    request["TableName"] = statement.table  # The audit log takes the table's name from the request.
     if statement.verb == "SELECT":
         return ReadResult(await _select(call, request, statement))
     single = await _single_item_statement(call, request, statement)
@@ -167,7 +167,8 @@ def _remaining_queries(parts: list[statement_keys.Query], start: bytes, reverse:
 
 
 def _next_token(request: Document, table: Table, index: Index | None, last: Item) -> Document:
-    """`NextToken` holds the last key, and a hash that ties it to its statement."""
+    """Return the reply's fields for paging. `NextToken` holds the last key, and a hash that ties it to this
+    statement."""
     key = table.key_attributes(last, index)
     packed = msgspec.msgpack.encode(key)
     return {"NextToken": b64encode(_digest(request, packed) + packed).decode(), "LastEvaluatedKey": key}

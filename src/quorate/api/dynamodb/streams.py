@@ -1,4 +1,4 @@
-"""The operations of DynamoDB Streams. An iterator holds its whole position, so any node can continue it."""
+"""The operations of DynamoDB Streams. A shard iterator encodes the reader's position, so any node can serve it."""
 
 from __future__ import annotations
 

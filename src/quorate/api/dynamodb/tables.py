@@ -18,6 +18,7 @@ from quorate.data.tables.table import Table
 
 _LISTED_MAX: Final = 100
 _REQUESTS_KEPT: Final = 16
+"""How many recent request ids a table's description keeps, so that retries can be recognised."""
 _ENDPOINT_MINUTES: Final = 1_440
 _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
 """DynamoDB's default quotas in capacity units, which DescribeLimits reports."""
@@ -75,7 +76,7 @@ async def update_table(call: Call, request: Document) -> Document:
 
     table = await call.catalog.change(call.session, request["TableName"], change)
     if request.get("StreamSpecification", {}).get("StreamEnabled"):
-        # Wait until all nodes know the stream, so that it has every later write.
+        # Wait until all nodes have seen the new stream, so that it records every write after this reply.
         await call.session.pause(limits.SETTLING_MS)
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
     description = describe(call, table, "" if only_protects else "UPDATING")

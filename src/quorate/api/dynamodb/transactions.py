@@ -41,7 +41,8 @@ async def transact_write_items(call: Call, request: Document) -> Document:
 
 
 async def write_together(call: Call, request: Document, entries: list[Document], parsed: list[ParsedWrite]) -> Document:
-    """Apply writes as one transaction. `entries` are the unparsed writes, which a reused request token must match."""
+    """Apply writes as one transaction. `entries` are the unparsed writes: a request that reuses a `ClientRequestToken`
+    must have the same ones."""
     checked = without_mismatches([await _checked_entry(call, entry) for entry in parsed])
     _check_distinct([write.key for write in checked])
     if (size := sum(map(_size_of, checked))) > limits.TRANSACTION_BYTES_MAX:
@@ -96,6 +97,7 @@ def _token_of(call: Call, request: Document, entries: list[Document]) -> Token |
 
 
 def without_mismatches(results: Sequence[T | Mismatch]) -> list[T]:
+    """Return `results` if none is a schema mismatch. Otherwise cancel the transaction by raising `Cancelled`."""
     valid = [result for result in results if not isinstance(result, Mismatch)]
     if len(valid) < len(results):
         # DynamoDB reports only the first mismatch.

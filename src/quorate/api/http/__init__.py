@@ -5,5 +5,5 @@
 limits what one client can use. Every error is a `problems.Problem`.
 This package reaches the node only through `Store`.
 
-Each of these modules imports only those listed before it: `connection`, `call`, `handlers/`, `routes`.
+Imports go one way. Each module imports only earlier ones in this list: `connection`, `call`, `handlers/`, `routes`.
 """

@@ -1,7 +1,8 @@
 """Reads the bodies of requests and sends those of responses, within the limit on the memory of all clients.
 
-A body that exceeds its limit gets a 413, and its connection is closed. Memory is counted as the bytes arrive and not as
-they are announced, so slow uploads cannot keep other clients out. `HttpConnection` times out a body that stalls.
+A body that exceeds its limit gets a 413, and its connection is closed. Memory is charged as the bytes arrive, and not
+by the declared `Content-Length`, so slow uploads cannot keep other clients out. `HttpConnection` times out a body that
+stalls.
 
 A compressed body is refused unless the caller decompresses it, because it would be stored without its encoding.
 """

@@ -71,7 +71,8 @@ class Call:
         return self.path["bucket"], self.path["key"]
 
     def check_right(self, need: Need, bucket: bytes, action: str = "") -> None:
-        """Raise `Problem` if the user lacks a right to a bucket. The audit log then names `action`, or the request."""
+        """Raise `Problem` if the user lacks a right to a bucket. The denial is logged under `action`, or by default
+        under the request's method and path."""
         try:
             require(self.account, need, bucket)
         except Forbidden as error:

@@ -2,13 +2,14 @@
 
 aiohttp parses and answers one request after another. This module adds the limits that it lacks:
 
-- The size of a request's whole head, while it is arriving. aiohttp limits only each field.
+- The total size of a request's head (its request line and headers), while it is arriving. aiohttp limits only each
+  field.
 - Slow clients. A body must advance by `COMMAND_PROGRESS_BYTES_MIN` in each `COMMAND_TIMEOUT_MS`, and a head or an
   unread response may wait for that long.
 - The time until a client has authenticated.
 
 Connections have no timers. The server checks all of them periodically (`overdue`), and closes slow ones without a
-response. The usual requests of DynamoDB's clients bypass aiohttp (`direct`).
+response. Typical DynamoDB requests bypass aiohttp, and are called *direct* requests (see `direct`).
 
 `_waiter` and `_messages` are private to aiohttp, but are the only way to tell that a connection is between requests. A
 test checks that they still mean this.
@@ -69,7 +70,7 @@ class HttpConnection(web.RequestHandler):
         """The user of the latest request that was authenticated."""
         self.address = ""
         self.head_bytes = 0
-        """The bytes received so far of a head that is not complete."""
+        """How many bytes have arrived of a request head that is still incomplete."""
         self._head_tail = b""
         self._connected_ms = self._received_ms = server.now_ms
         self._head_since_ms = 0.0
@@ -77,7 +78,7 @@ class HttpConnection(web.RequestHandler):
         self._writing_since_ms: float | None = None
         self._progress_bytes = 0
         self._unhandled_bytes: bytes | None = b""
-        """Received bytes that no `direct` request has consumed yet. It is None once aiohttp has taken over the
+        """Input that is buffered while this connection bypasses aiohttp. It is None once aiohttp has taken over the
         connection."""
         self._direct_head: direct.Head | None = None
         """The head of the request in `_unhandled_bytes`, while its body is arriving."""
@@ -138,7 +139,7 @@ class HttpConnection(web.RequestHandler):
             endpoint.answer_directly(self, head.headers, data[head.size :])
 
     def send_directly(self, status: int, fields: str, body: bytes, closes: bool) -> None:
-        """Send the response to a direct request. Its memory stays counted until the transport has sent it."""
+        """Send the response to a request that has bypassed aiohttp. Its memory stays charged until it has been sent."""
         transport, server = self.transport, self._server
         if transport is None:
             self.release()
@@ -224,8 +225,8 @@ class HttpConnection(web.RequestHandler):
         return waits and not (self._messages or self._is_answering or self._direct_head)
 
     def hold(self, size: int) -> bool:
-        """Count `size` more bytes (fewer, if negative) for the running request. Returns False if there is no room for
-        them."""
+        """Charge `size` more bytes (fewer, if negative) to the clients' memory budget for the running request. Returns
+        False if the budget is exhausted."""
         before = self._request_bytes
         if self._count(before + size, self._unsent_bytes):
             return True
@@ -234,7 +235,7 @@ class HttpConnection(web.RequestHandler):
         return False
 
     def release(self) -> None:
-        """Stop counting the memory of the running request."""
+        """Return the running request's memory to the clients' budget."""
         if self._request_bytes:
             self._count(0, self._unsent_bytes)
 

@@ -1,5 +1,4 @@
-"""Parses and answers the usual requests of DynamoDB's clients without aiohttp, whose overhead exceeds the cost of a
-get.
+"""Parses and answers typical DynamoDB requests without aiohttp, whose overhead is higher than the cost of a read.
 
 It accepts only a small `POST /` in a strict form, whose head arrives in one piece. The first request of any other form
 hands its connection over to aiohttp permanently. So aiohttp always starts at the beginning of a request, and handles

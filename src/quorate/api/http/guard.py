@@ -3,11 +3,11 @@
 A browser sends requests to loopback addresses for any web page. Two checks keep such pages out, even without a
 password:
 
-- Host. A page that makes its own name resolve to this node (DNS rebinding) sends that name, and gets a 421. Addresses
-  cannot be rebound, so loopback ones are always accepted, and all are if the node listens on all interfaces. A request
-  with the password may use any name. A request without it is refused for its name first, because a 401 would make the
-  browser ask its user for the password.
-- Origin. A change that comes from a page that this node did not serve gets a 403. There is no CORS, so other pages
+- Host. A page that makes its own name resolve to this node (DNS rebinding) sends that name, and gets a 421. IP
+  addresses cannot be rebound, so loopback addresses are always accepted, and any address is accepted if the node
+  listens on all interfaces. A request with the right password may use any name. Without the password, an unknown name
+  gets a 421 rather than a 401, which would make the browser ask its user for the password.
+- Origin. A write request from a page that this node did not serve gets a 403. There is no CORS, so other pages
   cannot read responses either, and GET changes nothing.
 
 Credentials come as `Authorization: Basic`, or as `Bearer` with `USER:PASSWORD` or the password of the user `default`.

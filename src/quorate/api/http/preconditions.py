@@ -57,7 +57,7 @@ def unix_seconds(field: bytes) -> int | None:
 
 
 def is_unchanged(match: Tags | None, since_s: int | None, tag: str | None, modified_ms: int) -> bool:
-    """Evaluate If-Match, or without it If-Unmodified-Since."""
+    """True if the value passes If-Match, or passes If-Unmodified-Since if the request has no If-Match."""
     if match is not None:
         return match.match_strongly(tag)
     return since_s is None or tag is None or modified_ms // 1000 <= since_s

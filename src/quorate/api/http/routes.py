@@ -116,8 +116,8 @@ def _route(
     *parameters: p.Parameter,
     body: Body | None = None,
 ) -> Route:
-    """Declare a route that uses the store. Adds the error responses of the store to `answers`, and if the route has a
-    `body`, those for an invalid body."""
+    """Declare a route that uses the store. It gets the store's error responses in addition to `answers`. A route with a
+    `body` also gets the responses to an invalid body."""
     if body is not None:
         answers += (_TOO_LARGE, _ENCODED if body.document is None else _NO_DOCUMENT)
     return Route(

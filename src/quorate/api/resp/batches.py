@@ -1,9 +1,9 @@
 """Runs EXEC. All queued commands on keys of `conflicts=none` buckets form one transaction (`data.transactions`).
 
 Three kinds of commands cannot join it: those that name a key of an always-writable bucket, KV commands, and commands on
-all keys. They run after the transaction, or before it if it depends on them. If one would have to run in the middle,
-EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order, each as a
-separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they fail.
+all keys. They run after the transaction, or before it if the transaction depends on them. If one would have to run in
+the middle, EXEC is refused. The exception is a batch that names no `conflicts=none` key: its scripts then run in order,
+each as a separate transaction. A PUBLISH usually announces the transaction's writes, so it is not sent if they fail.
 
 To send all replies in order, the connection replays the batch, with a placeholder EXEC for each command that ran in the
 transaction. Each placeholder takes that command's reply from `RespConnection.prepared`.
@@ -62,6 +62,7 @@ class _KeyUsage(NamedTuple):
     """The keys that the command names, or None if it uses all keys."""
     writes: bool
     takes_part: bool
+    """True if the command can run inside the transaction."""
     blocks: bool = False
     """True for a blocking command. It must run in a transaction, where it does not wait."""
     reads_any: bool = False
@@ -73,7 +74,8 @@ class _Plan(NamedTuple):
     first: int
     """How many commands run before the transaction."""
     again: list[list[bytes]]
-    """The commands that the connection replays next. Empty if the transaction starts immediately."""
+    """The commands to feed back into the connection, which runs them normally. Empty if the transaction starts
+    immediately."""
     again_bytes: int
 
 
@@ -187,7 +189,7 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
         except CallerError:
             continue  # The command fails when it runs.
         if use := _use_of(command, keys, len(patterns), transactional):
-            # Equal uses share one object, because freeing many thousands would stall the event loop.
+            # Equal `_KeyUsage` objects are shared, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
     # While a bucket changes to `conflicts=none`, other nodes may already run transactions in it.
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
@@ -237,7 +239,7 @@ def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set
 
 
 def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -> Divided[_Transaction | None]:
-    """Select the commands of the transaction. Returns None if no transaction is needed."""
+    """Select the commands that form the transaction. Returns None if no transaction is needed."""
     found, blocks = _Transaction({}, [], []), False
     for count, (place, use) in enumerate(uses.items()):
         if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
@@ -321,7 +323,7 @@ class _Batch:
                 again += [instead if place in self._replies else self._commands[place] for place in some]
             bodies = [self._replies.pop(place) for place in some if place in self._replies]
             known += [b"".join(bodies)] if is_complete else bodies
-            # Free the commands a slice at a time.
+            # Free the commands in slices, because freeing all at once would stall the event loop.
             self._commands[some.start : some.stop] = [instead] * len(some)
         if is_complete:
             return b"".join([self._header, *known])

@@ -1,7 +1,7 @@
 """Runs a blocking command: it tries once, and then waits in a queue, called a line, for each of its keys
 (`data.waiting`).
 
-A pop's first attempt may wait briefly at the leader (`node.consistent.groups.waiting_pops`).
+A pop's first attempt may wait briefly at the leader of its keys (`node.consistent.groups.waiting_pops`).
 
 As in Redis, the connection runs no other command until the reply, and the command does not wait in a transaction or
 script. It needs a `conflicts=none` bucket, where each element goes to one client.
@@ -44,14 +44,16 @@ from quorate.dynamo.versions.record_types import Context
 
 _ENDED: Final = Failure("caller", "the client has disconnected")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
+"""An internal failure that makes the attempt start again. The client never sees it."""
 _YIELD_MS: Final = 50
-"""How long a client that was woken for one key waits for its turn on a key that it listed earlier, and so prefers.
-Clients ahead of it may empty that key first."""
+"""A pop on several keys must prefer the first key that has elements. If a client is woken for a later key, it waits
+this long for its turn on the earlier one, which the clients ahead of it may empty first."""
 _LINES_PER_STEP: Final = 256
-"""A client with more keys than this joins and leaves their lines over several iterations of the event loop."""
+"""The most wait queues that a client joins or leaves in one iteration of the event loop."""
 _BACKLOG: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
+"""The reply to a blocked client that has filled the input buffer with further commands."""
 
 
 class Taken(NamedTuple):
@@ -75,7 +77,7 @@ class Request(NamedTuple):
     timeout_ms: float | None
     """The timeout. Zero waits for ever, and None does not wait at all."""
     wanted: Hashable
-    """Equal for commands that compete for the same elements. None if the command only reads."""
+    """Identifies what the command consumes, so that competing commands share a queue. None if it only reads."""
     other_keys: tuple[Key, ...] = ()
     """Further keys that `take` uses."""
     null: Callable[[bool], bytes] = replies.null_array
@@ -83,7 +85,7 @@ class Request(NamedTuple):
     offers: Callable[[Session, Key], Operation[bool]] | None = None
     """Tests whether a key has something to pop. It is set if earlier keys have priority over later ones."""
     pop: tuple[queues.Take, Callable[[Any], Taken]] | None = None
-    """What `take` does, in a form that the leader can run, and the function that encodes the result."""
+    """A description of the pop that can be sent to the leader, and the function that encodes its result."""
 
 
 def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: float | None = None) -> Request:
@@ -103,7 +105,7 @@ def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: flo
 
 
 def _taken_by_command(ran: Ran) -> Taken | None:
-    """Convert the result of `programs.run_without_blocking`."""
+    """Return what a blocking command took when the leader ran it, or None if it found nothing."""
     found = ran.taken()
     return Taken(ran.replies[0], None if found is None else found.requeue) if ran.replies else None
 
@@ -126,18 +128,19 @@ class BlockedClient:
         self._retry: Timer | None = None
         self._lines: list[Line] = []
         self._joining: deque[tuple[Key, Context]] = deque()
-        """The keys whose lines the client has yet to join, with the versions that it has read."""
+        """The keys whose wait queues the client has yet to join, each with the version that the client last read."""
         self._leaving: dict[Key, tuple[Line, bool]] = {}
-        """The lines that the client has yet to leave, each with whether the client is being served there."""
+        """The wait queues that the client has yet to leave, each with a flag that is true if it is the client's
+        turn."""
         self._step_is_due = False
         self._serving: deque[Line] = deque()
-        """The lines that are serving this client now. The next attempt uses the first."""
+        """The wait queues in which it is this client's turn. The next attempt uses the first of them."""
         self._pop: Pop[Taken] | None = None
-        """The attempt in flight, until its elements are delivered or requeued."""
+        """The current attempt to pop. It stays set until its elements are delivered or requeued."""
         self._waited = False
         self._preferred: Key | None = None
-        """A key that the client listed before the one that woke it, and that has elements too. The client waits for its
-        turn on this key, but only once."""
+        """A non-empty key that comes earlier in the command than the key that woke the client, and so has priority. The
+        client waits for its turn on this key, but only once."""
         self._yields_until_ms = 0.0
         self._timed_out = False
         self._failing_since_ms: float | None = None
@@ -232,8 +235,8 @@ class BlockedClient:
         self._pop.start(partial(self._take, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
-        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic checks run here, because they
-        usually only read. So do pops from any key but the first, because they must check the earlier keys."""
+        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic polls are declined, because
+        they usually only read. So are pops from any key but the first, because they must check the earlier keys."""
         request, is_check = self._request, bool(self._serving) and not self._serving[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
             raise Declined
@@ -275,9 +278,9 @@ class BlockedClient:
 
     async def _first_offer_before(self, key: Key) -> Key | None:
         """Return the first key before `key` that has elements. One transaction may have filled several keys, and their
-        lines wake in any order.
+        wait queues wake in any order.
 
-        These reads stay outside the pop's transaction, which would otherwise store intents in their keys.
+        The reads stay outside the pop's transaction, which would otherwise have to write intents to these keys.
         """
         keys, offers = self._request.keys, self._request.offers
         if offers is None or key == keys[0]:
@@ -294,7 +297,7 @@ class BlockedClient:
             self._reply = result.reply
             self._call.hold(len(result.reply))
             if self._connection.open:
-                self._connection.flush_soon()  # Send the reply before the message that cancels the watch.
+                self._connection.flush_soon()  # Send the reply before unsubscribing from changes of the keys.
             self._leave_lines()
             if not self._connection.open:
                 self.hand_over()
@@ -357,7 +360,8 @@ class BlockedClient:
         self.advance()
 
     def _join_some(self) -> None:
-        """Join the lines of the next few keys. No write is missed, because each watch starts from the version read."""
+        """Join the wait queues of the next few keys. No write is missed, because each key is watched from the version
+        that the client last read."""
         wanted = self if self._request.wanted is None else self._request.wanted
         for _ in range(min(len(self._joining), _LINES_PER_STEP)):
             key, seen = self._joining.popleft()

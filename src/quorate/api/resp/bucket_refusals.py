@@ -1,7 +1,8 @@
-"""Detects, before a command runs, that its bucket will refuse it whatever its keys hold.
+"""Detects in advance the commands that a bucket's properties rule out, such as a list command in an always-writable
+bucket.
 
 A MULTI with such a command is refused as a whole. Otherwise a program written for Redis would apply the other commands
-on every retry, such as a debit without its entry in a queue.
+on every retry: it might debit an account each time, and never queue the order.
 
 The operations in `quorate.data` make the same checks when they run. A test compares the two for every command.
 """

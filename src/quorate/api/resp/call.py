@@ -35,9 +35,11 @@ class Call(Session):
     selected: int | None = None
     """The database that the script of this command has selected, or None outside scripts."""
     taken: list[Popped | Moved | Deliveries] | None = None
-    """At a leader, collects what a single pop has taken, so that the client's node can requeue it."""
+    """Set while a leader runs a pop for another node. It collects the popped elements, so that the client's node can
+    requeue them."""
     library = b""
-    """Set at a leader for an FCALL: the id of the library's code, as the client's node looked it up."""
+    """Set while a leader runs an FCALL for another node: the id of the library code that the client's node has
+    found."""
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         """`pending` is the command's slot in the reply queue, if it has one already."""
@@ -80,7 +82,7 @@ class Call(Session):
         return split_name(self.connection.name_in(self.selected, name))
 
     async def many_keys(self, names: list[bytes]) -> list[Key]:
-        """Apply `key` to each name, in steps."""
+        """Convert many names to keys, with pauses for other requests."""
         return await slices.mapped(self, names, partial(map, self.key))
 
     def reply(self, result: bytes | Failure) -> None:
@@ -123,7 +125,8 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
 def repeat_if_unprepared(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
-    """Retry a failed fast-path write, if its key is being prepared or held by a script, or replicas are catching up."""
+    """Retry a fast-path write after a temporary failure, and pass any other failure to `reply`. A failure is temporary
+    if a collection needs preparing first, a script holds the key, or replicas are catching up."""
     if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
         reply(failure)
         return

@@ -15,9 +15,9 @@ from quorate.api.resp.pipeline import CHANGES, MEMBERS, NO_KEYS, READS, SETS
 from quorate.base.limits import COMMAND_ARGUMENTS_MAX
 
 ANY_NUMBER = 1 << 16
-"""The usual limit on a command's arguments. Handlers may go through that many without a pause."""
+"""The usual limit on the number of a command's arguments. A handler may process that many without yielding."""
 VERY_MANY = COMMAND_ARGUMENTS_MAX
-"""The limit for commands that programs call with long lists of keys or members. Their handlers must work in steps."""
+"""The limit for commands that programs call with long lists of keys or members. Their handlers must yield regularly."""
 
 Handler = Callable[[Any, list[bytes]], None]
 """Runs a command. It gets the `RespConnection` and all arguments, starting with the name, after their count is checked.
@@ -33,7 +33,8 @@ _MEMBERS: Final = {
     "hincrby": (MEMBERS + 2, slice(2, 3)),
     "hincrbyfloat": (MEMBERS + 2, slice(2, 3)),
     "hdel": (MEMBERS + 3, slice(2, None)),
-    # Members are counted from the end, because options come first. Mistaking an option for a member is harmless.
+    # ZADD's members are picked from the end, because its options come first. Mistaking an option for a member is
+    # harmless.
     "zadd": (MEMBERS + 4, slice(None, 2, -2)),
     "zincrby": (MEMBERS + 4, slice(3, None)),
     "zrem": (MEMBERS + 5, slice(2, None)),
@@ -43,7 +44,8 @@ _MEMBERS: Final = {
     "decr": (MEMBERS + 6, slice(0)),
     "decrby": (MEMBERS + 6, slice(0)),
 }
-"""For each command that changes single members: its ordering kind (`pipeline`), and the arguments that are members."""
+"""For each command that changes single members of a collection: its kind, which decides what it must wait for (see
+`pipeline`), and the slice of its arguments that names members."""
 
 
 def _kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
@@ -98,8 +100,8 @@ class Command:
         self.run: Callable[[Any, list[bytes]], Coroutine[Any, Any, bytes]] | None = None
         """The command as a `call.DataCommand`. None if transactions and scripts cannot run it."""
         self.in_sequence: Command | None = None
-        """The handler that runs the command as part of its connection's sequence (`sequences`). None if it must run
-        alone.
+        """A variant of the command that can be sent to the leader in an ordered batch with its neighbours in a pipeline
+        (see `sequences`). None if the command must run alone.
         """
         self.arguments_min = arguments_min
         """The minimum number of arguments, including the name."""
@@ -116,14 +118,15 @@ class Command:
         """True if the command may read keys that it does not name, so it must run alone on its connection."""
         self.on_one_key = last_key == 1 and not lists
         self.count_at = count_at
-        """The position of a `numkeys` argument, as in SINTERCARD, or 0. Keys follow it. `first_key` may precede it."""
+        """The position of a `numkeys` argument, as in SINTERCARD, or 0. It counts the keys that follow it. A
+        destination key may come before it."""
         self.find_keys: Callable[[list[bytes]], list[bytes]] | None = None
         """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None
         """Extracts the database of the last key if the arguments name one, as in COPY."""
         self.kind, self.members = _kind_of(name, flags)
-        """The command's ordering kind (`pipeline`), and the slice of its arguments that names the members it
-        changes."""
+        """The command's kind, which decides what it must wait for (see `pipeline`), and the slice of its arguments that
+        names the members it changes."""
 
     @property
     def arity(self) -> int:
@@ -135,6 +138,7 @@ class Command:
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 
     def handled_by(self, handler: Handler) -> Command:
+        """Return a copy of this command with another handler."""
         command = Command(
             self.name,
             handler,
@@ -164,7 +168,7 @@ class Command:
         at = self.count_at
         if at:
             count = arguments[at]
-            # Parse every count that the handler accepts, or some keys would bypass the check of rights.
+            # Accept every count that the handler accepts. Otherwise some keys would bypass the permission check.
             end = at + 1 + (int(count) if count.isdigit() and len(count) <= INTEGER_DIGITS_MAX else 0)
             return arguments[self.first_key : at] + arguments[at + 1 : end]
         last = self.last_key if self.last_key > 0 else len(arguments) + self.last_key

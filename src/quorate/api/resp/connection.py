@@ -56,10 +56,11 @@ from quorate.net.age import FrameAge
 NO_ROOM: Final = "other clients are using all of this node's memory for large values; retry later"
 _ERROR_PREFIX: Final = 45  # "-"
 _ORDERED_KEYS_MAX: Final = 8_192
-"""A command with more keys runs alone, because entering the lanes of all of them would stall the node."""
+"""A command with more keys than this runs alone, because queuing it separately on each key would stall the node."""
 _ORDERED_WITHOUT_KEYS: Final = frozenset(("script", "function", "kv.drop", "kv.swap", "kv.bucket", "kv.feed"))
-"""These commands name no key, but change what the commands around them do."""
+"""Commands that name no key but must still keep their place in a pipeline, because they affect other commands."""
 _QUEUED_MAX: Final = 64
+"""The most replies of a MULTI that are held back to be sent together with the reply to EXEC."""
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. But if a reply has taken this long, the client is
 assumed to have timed out."""
@@ -69,7 +70,7 @@ class Blocked(Protocol):
     """A blocking command, as its connection sees it."""
 
     def is_waiting(self) -> bool:
-        """False until the first attempt has found nothing."""
+        """True if the command is really blocked. It is False while its first attempt to pop is still running."""
 
     def hand_over(self) -> None:
         """Called when this command's reply is the next to be written, or the connection is lost."""
@@ -93,13 +94,13 @@ class RespConnection(Client):
         self.held_because = ""  # Why only `commands` are allowed (see `hold`), or empty.
         self.subscriber: Subscriber | None = None
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
-        self._late: list[bytes] = []  # Messages that arrived during the reply to EXEC.
+        self._late: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
         self._late_bytes = 0
         self.transaction: Transaction | None = None  # The commands queued since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
-        """The replies of a transaction that has run, for `batches` to replay. An entry can also be a function that
-        starts the transaction."""
+        """The replies of a finished transaction, which `batches` sends in order among the other replies of its MULTI.
+        An entry can also be a function that starts the transaction."""
         self.authenticated = False
         self.login: Login | None = None
         self.account = NOTHING  # The current rights of `login`.
@@ -117,7 +118,7 @@ class RespConnection(Client):
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
         self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
-        self.moved_up_ms = 0.0  # When a waiting command was last started.
+        self.moved_up_ms = 0.0  # When a command that had waited for its keys last started.
         self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
         self._age = FrameAge()  # Estimates the age of commands that carry the client's clock.
@@ -268,7 +269,7 @@ class RespConnection(Client):
         return first_release.present_name(name) if self.has_former_names else name
 
     def name_in(self, database: int, name: bytes) -> bytes:
-        """Like `present_name`, for a database that a script has selected."""
+        """Return the canonical name of the key `name` in `database`, which a script may have selected."""
         if database:
             return databases.PREFIXES[database] + name
         return first_release.present_name(name) if self.has_former_names else name
@@ -331,7 +332,7 @@ class RespConnection(Client):
     def denial(
         self, command: Command, arguments: list[bytes], account: Account | None = None, selected: int | None = None
     ) -> bytes:
-        """Return the error reply if `account` (by default the connection's) may not run the command, or else nothing.
+        """Return the error reply if `account` (by default the connection's) may not run the command, or else b"".
 
         A denial is written to the audit log.
         """
@@ -462,7 +463,7 @@ class RespConnection(Client):
             self.server.flush_soon(self)
 
     def on_first_reply(self) -> None:
-        """Schedule a flush, and read the clock by which the commands of this iteration are timed."""
+        """Handle the first reply since the last flush: schedule a flush, and refresh the cached time for statistics."""
         self.flush_due = True
         self._clock_ms = self.server.clock.monotonic_ms()
         self.server.flush_soon(self)
@@ -568,7 +569,7 @@ class RespConnection(Client):
         return self.held_bytes + self._unread_bytes()
 
     def count_growth(self) -> None:
-        """Update the memory accounting after a running command has taken more."""
+        """Update the memory accounting after a running command has reserved more memory."""
         if self.held_bytes - self._counted_bytes > limits.CLIENT_UNCOUNTED_BYTES:
             self.count_memory()
 
@@ -581,7 +582,8 @@ class RespConnection(Client):
     # Private methods.
 
     def _awaits_only_exec(self) -> bool:
-        """True if the pending replies belong to a short MULTI that only awaits EXEC. They are then sent together."""
+        """True if the pending replies are the OK and QUEUEDs of a short MULTI whose EXEC is still running. They are
+        held back, to be sent in one write with EXEC's reply."""
         pending = self.pending
         if not 2 < len(pending) <= _QUEUED_MAX or pending[0].body is not replies.OK or pending[-1].body is not None:
             return False
@@ -593,7 +595,7 @@ class RespConnection(Client):
             self.reply(body)
 
     def _process(self) -> None:
-        """Run the commands that have arrived, as far as the bounds allow."""
+        """Run the commands that have arrived, as far as the connection's limits allow."""
         self.read_clock()
         try:
             while self._run_commands():
@@ -603,7 +605,8 @@ class RespConnection(Client):
             self.close_after_replies()
 
     def _run_commands(self) -> bool:
-        """Run commands until a bound or the end of the input. Returns True if the caller must call it again."""
+        """Run commands until a limit is reached or the input is used up. Returns True if the caller must call it
+        again."""
         pending = self.pending
         memory = self.server.memory
         next_command = self._parser.next
@@ -617,7 +620,7 @@ class RespConnection(Client):
                 and (not self._closing or self._parser.repeats)
                 and not self.runs_alone
             ):
-                refuses_pops = self.server.is_stopping and not self._parser.repeats  # An EXEC runs to its end.
+                refuses_pops = self.server.is_stopping and not self._parser.repeats  # Never interrupt an EXEC.
                 arguments = next_command()
                 if arguments is None:
                     if self._reading_paused:
@@ -625,8 +628,8 @@ class RespConnection(Client):
                     self._note_partial(commands_run)
                     return False
                 if refuses_pops and self._would_pop(arguments):
-                    # The node is stopping, so a worker could not finish a popped job here. Close the connection,
-                    # because client libraries retry after a close, but not after an error.
+                    # The node is stopping, so the client could not acknowledge a job that it popped now. Close the
+                    # connection, because client libraries retry after a close, but not after an error.
                     self.close_after_replies()
                     return False
                 commands_run += 1
@@ -672,8 +675,8 @@ class RespConnection(Client):
             self.run_in_order(command, arguments)
 
     def _run_ordered(self, command: Command, arguments: list[bytes]) -> None:
-        """Run a command on a connection that keeps all commands in order. If it arrives alone, it skips the
-        sequence."""
+        """Run a command on a connection that keeps all commands in order. A command that is not pipelined starts
+        directly, without joining a batch."""
         if command.kind == NO_KEYS and command.name not in _ORDERED_WITHOUT_KEYS:
             self.start(command, arguments)
         elif self._parser.has_more or not self.key_order.free(ALL_KEYS) or self.sequence.refusal is not None:
@@ -689,7 +692,7 @@ class RespConnection(Client):
             self.run_in_order(command, arguments)
 
     def _has_no_order(self, name: bytes) -> bool:
-        """True if reads of this key need no order among themselves: its bucket is read-only or eventually
+        """True if reads of this key may overtake each other, because its bucket is read-only or eventually
         consistent."""
         try:
             bucket = self.server.store.bucket_properties(self.key(name)[0])
@@ -748,8 +751,8 @@ class RespConnection(Client):
         return error
 
     def run_in_order(self, command: Command, arguments: list[bytes], shared_kind: int = 0) -> None:
-        """Run a command once the earlier commands on its keys allow it. If all keys share one lane, only consecutive
-        commands with the same `shared_kind` start together.
+        """Run a command once the earlier commands on its keys allow it. On a connection that orders all commands, only
+        consecutive ones with the same `shared_kind` start together.
 
         A request's time limit begins when it starts. So large commands count as several requests, and the connection
         starts only as much work as the node can finish in time.
@@ -777,8 +780,8 @@ class RespConnection(Client):
             self._hold_back(ticket, command, arguments)
 
     def _start_unless_refused(self, command: Command, arguments: list[bytes]) -> None:
-        """Start a command, or fail it if the sequence refuses commands. EXEC checks that itself, because it may have to
-        fail several elements of its reply."""
+        """Start a command, or fail it if an earlier failure makes the pipeline refuse the rest. EXEC checks that
+        itself, because it may have to fail several elements of its reply."""
         refusal = self.sequence.refusal
         if refusal is None or command.name == "exec":
             self.start(command, arguments)
@@ -805,7 +808,7 @@ class RespConnection(Client):
             ticket.answered = None if pending.ticket is None else pending.ticket.answered  # For the audit log.
             pending.ticket = ticket
         else:
-            ticket.kind = CHANGES  # A command that is refused immediately has not joined the sequence.
+            ticket.kind = CHANGES  # The command has replied immediately, so it is not part of a batch.
             self.finish(ticket, pending.body)
 
     def _hold_back(self, ticket: Ticket, command: Command, arguments: list[bytes]) -> None:
@@ -850,7 +853,7 @@ class RespConnection(Client):
         is_replay = False
         if not usage.direct:
             self.read_clock()
-            # This EXEC only fetches one reply of a transaction.
+            # An EXEC that `batches` has inserted only fetches a stored reply, so it stays out of the statistics.
             is_replay = bool(self.prepared) and command.name == "exec"
         started_ms = self._clock_ms
         try:
@@ -930,7 +933,7 @@ class RespConnection(Client):
         return size if self.transaction is None else size + self.transaction.held_bytes
 
     def count_memory(self) -> None:
-        """Register this connection's memory with the node. If there is no room for it, the connection must free it."""
+        """Charge this connection's memory to the node's budget for clients, and free it if the budget is exhausted."""
         if self._transport is None or self._closing:
             return
         size, memory = self._memory_bytes(), self.server.memory
@@ -942,7 +945,7 @@ class RespConnection(Client):
             self.give_way()
 
     def _go_on(self) -> None:
-        """Resume parsing and reading once the connection is below half of each bound."""
+        """Resume parsing and reading once the connection's usage has fallen to half of each limit."""
         closing = self._closing and not self._parser.repeats
         if (
             closing
@@ -960,7 +963,8 @@ class RespConnection(Client):
             self._process()
 
     def _end_pause(self, commands_run: int) -> bool:
-        """Feed the parser with the input buffered during a pause, and return True. If there is none, resume reading."""
+        """Pass the input that was buffered during a pause to the parser, and return True. If there is none, resume
+        reading the socket, and return False."""
         if self._read_ahead:
             self._parser.feed(bytes(self._read_ahead))
             self._read_ahead = bytearray()

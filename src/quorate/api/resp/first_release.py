@@ -5,7 +5,7 @@ In a cluster that was upgraded from that release, `default:x` is an alias of the
 That release's Python client expects three elements in each row of KV.GET, where later clients expect four. It sends no
 version, so the node recognises it by its behaviour: it opens a connection with a plain `KV.RING` or `KV.CLUSTER`, and
 gives each KV.GET a computed TIMEOUT. The second release's `quorate get --timeout-ms` does the same, but people choose
-round numbers.
+round numbers, which tells the two apart.
 
 `quorate get` of the first release cannot be told from that of later ones, so the setting `kv_get_elements` decides for
 unidentified clients.
@@ -26,7 +26,7 @@ LATER_RELEASE: Final = 1
 POSSIBLY_FIRST: Final = 2
 FIRST: Final = 3
 PRESUMED_FIRST: Final = 4
-"""Replaces `UNKNOWN` if the setting `kv_get_elements` is 3."""
+"""The initial guess for every client if the setting `kv_get_elements` is 3. Otherwise that guess is `UNKNOWN`."""
 
 
 def after_handshake(client: int) -> int:

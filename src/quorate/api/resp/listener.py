@@ -45,7 +45,7 @@ from quorate.interface.store import Store
 
 _POPS: Final = re.compile(rb"pop(min|max|lpush)?\b|lmove|getdel|xreadgroup", re.IGNORECASE)
 _STALL_MS: Final = 150.0
-"""If the periodic sweep is later than this, the event loop has stalled."""
+"""If the periodic check of time limits runs this much too late, the event loop counts as stalled."""
 
 
 class Client(Pipeline):
@@ -54,7 +54,8 @@ class Client(Pipeline):
     number: int
     """The id that CLIENT ID shows."""
     stranger: bool
-    """True until the client has run a command while authenticated. Strangers are evicted first."""
+    """True until the client has run a command while authenticated. At the connection limit, such clients are
+    evicted."""
 
     @property
     def transport(self) -> asyncio.Transport | None:
@@ -146,7 +147,7 @@ class RespListener:
         return tasks
 
     def attach(self) -> None:
-        """Begin to receive what other nodes publish and announce."""
+        """Start receiving pub/sub messages and key changes from other nodes."""
         self.tracking = Tracking(self.store, self.scheduler, cast(Any, self.connections))
         self.topology = Topology(self.store)
         self.sentinel = Sentinel(self.store, self.topology, self.subscriptions, self.tasks, self._disconnect_clients)
@@ -271,8 +272,8 @@ class RespListener:
             connection.renew_login()
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> int:
-        """Send a message to the subscribers on all nodes. Returns their number on this node, or with `as_redis` on
-        all."""
+        """Send a message to the subscribers on all nodes. Returns the number of subscribers on this node, or on all
+        nodes if `as_redis` is set."""
         if self.announces:
             self.store.notifications.send_announced()  # The message must not overtake the events of earlier commands.
         self.store.publish(channel, message, sharded)
@@ -296,7 +297,8 @@ class RespListener:
             self.scheduler.call_last(self._flush)
 
     def has_stalled(self) -> bool:
-        """True if the event loop has stalled, until a sweep runs on time again. Commands may have waited in sockets."""
+        """True if the event loop has recently stalled, so that commands may have waited in their sockets. It stays True
+        until `_sweep` runs on time again."""
         return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
 
     def _sweep_is_late(self, now_ms: float) -> bool:

@@ -15,7 +15,8 @@ T = TypeVar("T")
 async def array(
     call: Call, items: list[T], encode: Callable[[T], bytes], header: bytes = b"", step: int = slices.ITEMS_PER_STEP
 ) -> bytes:
-    """Encode an array with one element per item, or use another `header`. A long list of `items` is emptied."""
+    """Encode an array with one element per item. `header`, if given, replaces the array's header. If `items` is long,
+    the list is emptied as it is encoded."""
     header = header or b"*%d\r\n" % len(items)
     return b"".join([header, *await slices.convert_slices(call, items, lambda part: b"".join(map(encode, part)), step)])
 

@@ -72,7 +72,8 @@ def time_limit(text: bytes) -> TimeLimit:
 
 
 def _age_ms(attempt: int) -> int | None:
-    """Return the `PutRequest.age_ms` that an attempt number encodes, or None if the request is not a retry."""
+    """Decode the attempt number in TIMEOUT into `PutRequest.age_ms`, or None if the request is not a retry. Numbers
+    above `ATTEMPT_FIRST` encode the time since the first attempt."""
     if attempt < ATTEMPT_FIRST:
         return AGE_UNKNOWN if attempt > 1 else None
     if attempt == ATTEMPT_FIRST:
@@ -173,8 +174,8 @@ class Late(Exception):
 def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> int:
     """Return what is left of a command's time limit (0 means no limit) after it has waited for `waited_ms`.
 
-    If the command carries its send time, the limit counts from then. A client that has given up on a write may have
-    written the key again through another node.
+    If the command carries its send time, the limit counts from then. A late write must not run, because its client may
+    have given up and written the key again through another node.
     """
     limit_ms, sent_ms, _ = limit
     if sent_ms != NOT_GIVEN:

@@ -40,6 +40,7 @@ _ZERO: Final = ord("0")
 _ONE: Final = ord("1")
 _NINE: Final = ord("9")
 _HEADER_NOT_READ: Final = -1
+"""The value of `_bulk_bytes` while the next argument's length is still unknown."""
 _SHORT_HEADER_BYTES: Final = len(b"*1\r\n")
 _ARGUMENT_OVERHEAD_BYTES: Final = 48
 """The memory that Python needs for an argument, beyond its bytes."""
@@ -73,7 +74,7 @@ def held_bytes_of(arguments: list[bytes]) -> int:
 
 
 def _is_typed_put_within(arguments: list[bytes], value_bytes_max: int) -> bool:
-    """True if the command puts a collection as JSON, and that is within the limit for values."""
+    """True if the command stores a collection as JSON, and the collection is within the size limit for values."""
     if arguments[0].upper() not in _TAKE_TYPED_VALUES:
         return False
     large = [one for one in arguments if len(one) > max(value_bytes_max, CONTEXT_TOKEN_BYTES_MAX)]
@@ -303,7 +304,7 @@ class RequestParser:
                 f"Protocol error: invalid bulk length: a command has at most {self.bytes_max} bytes here"
             )
         arguments = self._arguments
-        # A context is always allowed, because the limit for values may be lower than the size of one.
+        # Always allow an argument as large as a context, because the limit for values may be lower than that.
         if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _TAKES_RECORDS):
             return -1
         self._refusal = ValueTooLarge(f"a value has at most {self.value_bytes_max} bytes; this one has {size}")

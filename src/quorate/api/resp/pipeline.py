@@ -4,8 +4,8 @@
 `PendingReply` to its connection's queue, and fills it when the store answers.
 
 **Keys.** A command waits for every earlier one that names the same key, unless both only read, or both change different
-members. A key that several commands use has a *lane*. A command enters the lanes of all its keys on arrival, and runs
-when it is at the front of each, so no two commands can wait for each other.
+members. A key that several commands use has a queue, called a *lane*. A command enters the lanes of all its keys on
+arrival, and runs when it is at the front of each, so no two commands can wait for each other.
 
 With `as_redis`, all keys share one lane, so all commands take effect in order (`sequences`).
 
@@ -32,28 +32,30 @@ from quorate.metadata.users import NOTHING
 Result = TypeVar("Result")
 
 NO_KEYS: Final = 0
+"""The kind of a command that neither reads nor writes keys. A command's kind decides what it must wait for."""
 READS: Final = 1
 SETS: Final = 2
-"""A valid SET without options, which replaces whatever the key holds."""
+"""The kind of a valid SET without options, which replaces whatever the key holds."""
 CHANGES: Final = 3
-"""Any other write."""
+"""The kind of a write that fits no other kind. It waits for all earlier commands on its keys."""
 MEMBERS: Final = 4
 """The first of several kinds that change single members of a collection. Two commands of the same such kind commute
 unless they name the same member."""
 IN_SEQUENCE: Final = 100
-"""Commands that may start together, because their connection's `sequence` keeps their order."""
+"""The kind of commands that may start together, because they reach the leader in order (see `sequences`)."""
 ALL_KEYS: Final = b""
-"""The name of the only lane of a connection that keeps the order of all commands."""
+"""A placeholder key that every command queues on if its connection keeps all commands in order."""
 _UNKNOWN: Final = b"-UNKNOWN "
 _BEHIND_UNKNOWN: Final = Failure(
     "unavailable",
     "not done: an earlier command of this pipeline has an unknown outcome. Check that one, and then send this again",
 )
+"""The failure for the commands that are pipelined behind a write with an unknown outcome."""
 NO_MEMBERS: Final[frozenset[bytes]] = frozenset()
 
 
 class Ticket:
-    """A command's entry in the lanes of its keys."""
+    """A command's entry in the per-key queues (lanes) that order it among the other commands of its connection."""
 
     __slots__ = (
         "account",
@@ -81,7 +83,7 @@ class Ticket:
         self.runs_alone = False
         """True for a command on all keys. It waits for all earlier commands, and later ones wait for it."""
         self.lacking = 0
-        """The number of lanes in which the command is still waiting."""
+        """The number of keys on which the command is still waiting for earlier commands."""
         self.start: Callable[[], None] | None = None
         """Starts a command that had to wait."""
         self.replaced: Ticket | None = None
@@ -89,11 +91,11 @@ class Ticket:
         self.place: PendingReply | None = None
         """The reserved place of the reply, if the command had to wait."""
         self.held_bytes = 0
-        """The command's share of its connection's `held_bytes`."""
+        """The bytes that this command has added to its connection's `held_bytes`."""
         self.more_requests = 0
-        """The command's share of its connection's `in_flight`, beyond the one for its pending reply."""
+        """How many extra requests this command counts as in its connection's `in_flight`, besides the usual one."""
         self.answered: Callable[[bytes], None] | None = None
-        """Called with the reply."""
+        """A callback that receives the command's reply, for the audit log."""
 
 
 class Lane:
@@ -118,13 +120,13 @@ class Lane:
 
 
 class KeyOrder:
-    """The lanes of one connection."""
+    """Orders the commands of one connection, with a queue (`Lane`) for each key that several of them use."""
 
     __slots__ = ("_lanes", "_ready", "_starting", "alone")
 
     def __init__(self) -> None:
         self.alone: dict[bytes, PendingReply] = {}
-        """Keys that a single command is using. They need no lane until a second command arrives."""
+        """The keys that only one command is using. They need no queue until a second command arrives."""
         self._lanes: dict[bytes, Lane] = {}
         self._ready: deque[Ticket] = deque()
         self._starting = False
@@ -241,14 +243,15 @@ class PendingReply:
         self.resp3 = resp3
         """The protocol version when the command was read. A later HELLO must not change this reply."""
         self.held_bytes = held_bytes
-        """This command's share of its connection's `held_bytes`, until the reply takes its place."""
+        """The bytes that this command has added to its connection's `held_bytes`. `fill` replaces them with the reply's
+        size."""
         self.body: bytes | None = None
         """The encoded reply, or None while the command runs."""
         self.key: bytes | None = None
         """The key under which this command is listed in `KeyOrder.alone`, if any."""
         self.kind = 0
         self.ticket: Ticket | None = None
-        """The command's entry in the lanes of its keys, if other commands may be waiting for it."""
+        """The command's entry in the queues of its keys, if other commands may be waiting for it."""
         self.usage: Usage | None = None
         """The statistics to update when the command ends."""
         self.arguments: list[bytes] | None = None
@@ -304,14 +307,14 @@ class Pipeline:
     def __init__(self, outbox: Outbox) -> None:
         self.pending: deque[PendingReply] = deque()  # The replies that have not been written yet, oldest first.
         self.key_order = KeyOrder()
-        self.is_ordered = False  # True if all keys share one lane.
+        self.is_ordered = False  # True if all commands take effect in order, whatever their keys.
         self.sequence = Sequence(outbox)
         self.runs_alone = False  # True while later commands must wait, during a login or a command on all keys.
         self.in_flight = 0  # How many requests to the store the running commands may have in flight.
         self.in_flight_max = limits.PIPELINE_REQUESTS_MAX  # Reduced for a while after the node was overloaded.
         self.held_bytes = 0
         self.flush_due = False
-        self.announces = False  # True while any node listens for changed keys. Fast paths check only this.
+        self.announces = False  # True while writes must be announced, because some node listens for changed keys.
 
     def finish(self, ticket: Ticket, body: bytes) -> None:
         """Release a finished command's keys and memory, and start the commands that waited for it."""

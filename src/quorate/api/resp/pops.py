@@ -33,7 +33,7 @@ from quorate.dynamo.versions.record_types import Context
 
 IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it removed an element, the node will put it back")
 _LOCKED_IN_DOUBT_MS: Final = 500
-"""How long a write with an unknown outcome keeps other transactions on its keys waiting."""
+"""How long other transactions on the same keys must wait while a write's outcome is unknown."""
 
 log = logging.getLogger("quorate.server")
 
@@ -172,7 +172,7 @@ def can_requeue(call: Call, keys: Sequence[Key]) -> bool:
 
 
 def will_undo(call: Call, keys: Sequence[Key]) -> bool:
-    """True if the pop may have to be undone, by this node or by the one that has sent it to this leader."""
+    """True if the pop may have to be undone, either by this node or by the node that sent the pop here."""
     return call.taken is not None or can_requeue(call, keys)
 
 
@@ -274,7 +274,7 @@ async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Move
 
 
 async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes]) -> bytes:
-    """Run a pop at the leader, in its connection's sequence (`sequences`), and return its reply. Raises `Declined`."""
+    """Run a pop at the leader, in pipeline order (see `sequences`), and return its reply. Raises `Declined`."""
     replies: list[bytes] = []
 
     async def there(sending: Call) -> Returnable | None:
@@ -301,7 +301,7 @@ async def take_value(call: Call, key: Key) -> bytes | None:
         return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
 
     async def unless_left(inside: Call) -> bytes | None:
-        """Check the client again, because the transaction may have waited for the key or been retried."""
+        """Take the value unless the client has gone, which it may have while the transaction waited or retried."""
         if call.has_left():
             raise Failed(LEFT)
         return await take(inside)
@@ -320,9 +320,9 @@ async def until_known(
     watched: Mapping[Key, Context] | None = None,
     there: Callable[[Call], Operation[T]] | None = None,
 ) -> T:
-    """Run a transaction or script. If it pops, keep resolving an unknown outcome while the client waits.
+    """Run a transaction or script. If its outcome is unknown, keep trying to learn it while the client waits.
 
-    `there` tries to have the leader run it first.
+    If `there` is given, it is tried first, and runs the transaction at the leader.
     """
     if call.workspace is not None:
         return await body(call)
@@ -335,7 +335,8 @@ async def until_known(
 
 @contextmanager
 def resolving(call: Call) -> Iterator[Call]:
-    """Make `call` resolve an unknown outcome while its client waits: for a few seconds, or longer if it pops."""
+    """Make `call` keep trying to learn an unknown outcome while its client waits: for a few seconds, or longer if the
+    call pops elements."""
     connection, server = call.connection, call.connection.server
     began_ms, wait_ms = server.clock.monotonic_ms(), limits.ISOLATED_MS_MAX
 

@@ -21,7 +21,7 @@ OK: Final = b"+OK\r\n"
 PONG: Final = b"+PONG\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 REPLY_ON: Final = b"\0on"
-"""A prefix that turns replies on again, starting with the reply that follows it."""
+"""An internal marker that ends CLIENT REPLY OFF. It is put in front of a reply, and stripped before sending."""
 _REPLY_OFF: Final = b"\0off"
 _REPLY_SKIP: Final = b"\0skip"
 REPLY_MODES: Final = {b"ON": REPLY_ON + OK, b"OFF": _REPLY_OFF, b"SKIP": _REPLY_SKIP}
@@ -190,7 +190,8 @@ def failure(result: Failure) -> bytes:
 
 
 def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
-    """Append the data that a pop may have removed to its error. It is never cut, since it may be the only copy."""
+    """Append the elements that a pop may have removed to its error line. They are never truncated, since this may be
+    their only copy."""
     if not taken:
         return line
     return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())
@@ -199,7 +200,7 @@ def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
 class Muting:
     """Drops the replies that CLIENT REPLY has turned off.
 
-    That command's own reply is one of `REPLY_MODES`, so a mode takes effect at its place among the replies.
+    CLIENT REPLY queues a marker from `REPLY_MODES` as its reply, so the mode changes at exactly that point.
     """
 
     def __init__(self) -> None:

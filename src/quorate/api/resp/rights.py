@@ -4,8 +4,8 @@
 reading its keys for a script) or much later (a blocked pop) checks them again.
 
 A command on keys needs the right to read or write the bucket of each key, according to its flags. `SOURCES` lists the
-keys that a write command only reads. All other commands are listed in `NEEDS`. One that is missing there needs an
-admin, and fails a test.
+keys that a write command only reads. All other commands are listed in `NEEDS`. A command that is missing there is for
+admins only, and a test reports it.
 
 A command is denied before it does anything, so the reply reveals nothing about the data.
 """

@@ -1,8 +1,8 @@
 """Runs the pipelined commands of a connection in the order in which they were sent, as `as_redis` promises.
 
-Such a connection has one lane for all keys (`pipeline`). Consecutive data commands start together, join the
-connection's sequence, and are sent to the leader in batches (`data.transactions.outbox`). If the leader declines a
-command, it runs on this node, still in order. All other commands run one at a time.
+Such a connection has one queue for all keys (`pipeline`). Consecutive data commands start together, join an ordered
+list called the connection's *sequence*, and are sent to the leader in batches (`data.transactions.outbox`). If the
+leader declines a command, it runs on this node, still in order. All other commands run one at a time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from quorate.data.keys import Key
 
 
 def handler_in_sequence(command: Command) -> Handler:
-    """Return the handler with which a data command joins its connection's sequence."""
+    """Return a handler that runs a data command in pipeline order: at the leader if possible, or else on this node."""
     run: DataCommand | None = command.run
     assert run is not None
     only_reads = "write" not in command.flags
@@ -45,7 +45,7 @@ def handler_in_sequence(command: Command) -> Handler:
 
 
 def _keys_to_send(call: Call, command: Command, arguments: list[bytes]) -> Sequence[Key]:
-    """Return the keys by which to send the command to a leader, or none if it must run on this node."""
+    """Return the keys that determine the command's leader. The result is empty if the command must run on this node."""
     if command.name == "getdel" or (command.group == "scripting" and not _is_known_script(call, command, arguments)):
         return ()
     try:

@@ -63,7 +63,7 @@ def _run_audited_action(command: Command, connection: RespConnection, arguments:
 def _audited_argument_count(command: Command, connection: RespConnection, arguments: list[bytes]) -> int:
     """Return how many arguments the audit log shows. It hides the value of an unknown setting in CONFIG SET, which may
     be a password."""
-    if command.name == "kv.user":  # Hide the password. It follows the rights, which are JSON, or comes in their place.
+    if command.name == "kv.user":  # Hide the password: it follows the JSON argument, or may be sent in its place.
         return 4 if b"".join(arguments[3:4]).startswith(b"{") else 3
     if command.name != "config":
         return ARGUMENTS_SHOWN

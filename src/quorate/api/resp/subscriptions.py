@@ -82,7 +82,7 @@ class Subscriber:
 
 
 class Patterns:
-    """A set of patterns, which finds those that match a channel."""
+    """A set of subscription patterns that can be searched for those that match a channel."""
 
     def __init__(self) -> None:
         self._prefixes: dict[bytes, bytes] = {}
@@ -156,8 +156,8 @@ class Subscriptions:
                 self.remove(subscriber, kind, name)
 
     def deliver(self, channel: bytes, message: bytes, sharded: bool, about: bytes = b"") -> int:
-        """Send a message to the subscribers on this node, and return their number. If it is `about` a bucket, only
-        those that may read the bucket get it."""
+        """Send a message to the subscribers on this node, and return their number. If `about` names a bucket, only
+        subscribers that may read that bucket get the message."""
         kind = SHARDED if sharded else CHANNEL
         received = self._push(kind, channel, [channel, message], about)
         if not sharded:

@@ -3,8 +3,8 @@
 A key is recorded when the command that reads it arrives, so a write during the read is never missed. An invalidation
 queues behind the replies that the client is waiting for, so it follows the value that it is about.
 
-If a change may have been missed, all clients are told to empty their caches. At the limit of memory, the oldest keys
-are invalidated although they have not changed, as in Redis.
+If a change may have been missed, all clients are told to empty their caches. When the table of keys is full, the oldest
+keys are invalidated although they have not changed, as in Redis.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ from quorate.interface.store import Store
 from quorate.metadata.users import Account
 
 IDS_PER_NODE: Final = 10**11
-"""Client ids differ between nodes, or CLIENT KILL through a load balancer could hit the wrong client."""
+"""The size of each node's range of client ids. Ids must be unique in the cluster, or CLIENT KILL through a load
+balancer could hit the wrong client."""
 _KEYS_PER_COMMAND_MAX: Final = 10_000
-"""Recording more keys would stall the event loop. The client is told to empty its cache instead."""
+"""The most keys that are tracked for one command. More would stall the event loop, so the client is told to empty its
+cache instead."""
 _REDIRECT_RETRY_MS: Final = 1_000
 
 
@@ -70,7 +72,8 @@ class Tracking:
         self.broadcasts: dict[int, Tracker] = {}
         """The trackers with BCAST, by client id."""
         self.readers: OrderedDict[Key, dict[int, bytes]] = OrderedDict()
-        """For each key, the ids of the clients that have read it, each with its name for the key."""
+        """For each key, the ids of the clients that have read it, each with the name that this client uses for the
+        key."""
         self._held_bytes = 0
 
     def end(self, number: int) -> None:

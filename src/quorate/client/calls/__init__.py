@@ -17,7 +17,8 @@ _CLUSTER_TIMEOUT_MIN_MS = 5_000
 
 
 class Calls(Protocol):
-    """Everything that the public classes wait for. `AsyncCalls` suspends its caller, and `SyncCalls` blocks."""
+    """The interface through which the public classes send commands and sleep. `AsyncCalls` implements it by suspending
+    its caller, and `SyncCalls` by blocking."""
 
     timeout_ms: float
 

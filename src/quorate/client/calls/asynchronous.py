@@ -171,9 +171,9 @@ class Session:
     async def _send(
         self, node: StreamNode, command: Command, attempt_ms: float, remaining_ms: float, retry: bool = False
     ) -> Reply:
-        """Make one attempt at `node`, including connecting and waiting for room among the requests in flight.
+        """Make one attempt at `node`, including connecting, and waiting while too many requests are in flight.
 
-        A `retry` needs no room of its own: it takes that of the previous attempt, which may still be in flight.
+        A `retry` may exceed the usual limit, because the attempt that it replaces may still count as in flight.
         """
         deadline_ms = now_ms() + remaining_ms
         places = CALLS_IN_FLIGHT_MAX * 2 if retry else CALLS_IN_FLIGHT_MAX
@@ -269,7 +269,8 @@ class Session:
             node.on_probe_reply()
 
     async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
-        """Make one attempt with its own timer. The housekeeping task needs one, since it times out the other calls."""
+        """Make one attempt at `node` with its own timer. The housekeeping task cannot rely on the shared timeout check,
+        because that task is what restarts the check."""
         timeout_ms += node.distance_ms
         more_ms = self._first_login_ms() + node.connect_ms(TLS_PATIENCE_MS)
         try:
@@ -318,7 +319,7 @@ class Session:
         self.router.settle()
 
     async def learn_ring(self, timeout_ms: float) -> None:
-        """Ask for the ring, each node for at most `timeout_ms`; raises `Unavailable` or `CallerError`."""
+        """Fetch the ring, waiting at most `timeout_ms` for each node. Raises `Unavailable` or `CallerError`."""
         to_close: list[StreamNode] = []
         try:
             await self._ask_for_ring(timeout_ms, to_close)
@@ -335,7 +336,7 @@ class Session:
 
 
 class AsyncCalls:
-    """Implements `Calls` for any number of event loops."""
+    """Implements `Calls` for the asynchronous client. One object can be used from several event loops."""
 
     def __init__(
         self,

@@ -10,9 +10,11 @@ from quorate.client.calls import Calls
 from quorate.client.wire.protocol import Command, Reply
 
 _BATCH_COMMANDS_MAX: Final = 100
-"""Below `PIPELINE_REQUESTS_MAX`, so that a node runs a whole batch at a time, within the batch's time limit."""
+"""The most commands in a batch. It is below `PIPELINE_REQUESTS_MAX`, so that a node starts the whole batch immediately,
+and can finish it within the time limit."""
 _BATCH_BYTES_MAX: Final = 128 * 1024
-"""A batch fits the sockets' buffers. Otherwise client and node could each wait for the other to read."""
+"""The size limit of a batch. It must fit into the socket buffers, or client and node could each wait for the other to
+read."""
 
 
 async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
@@ -29,7 +31,8 @@ async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, tim
 async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
     """Return the reply to each command, or its error.
 
-    After a batch's worth of consecutive failures, the rest is not sent. An outage would cost each batch its time limit.
+    After `_BATCH_COMMANDS_MAX` consecutive failures, the remaining commands are not sent. Otherwise, during an outage,
+    every batch would wait for its full time limit.
     """
     outcomes: list[Reply] = []
     failures = 0

@@ -1,6 +1,6 @@
 """Runs a batch of commands for the synchronous client, on the caller's thread.
 
-Each round writes to every node the commands that are due there, and then reads all replies. Each command has its own
+Each round sends every node its share of the commands, and then reads all replies. Each command has its own
 `Operation`, so it is retried exactly as a single call would be.
 """
 
@@ -47,7 +47,7 @@ class Call:
 
 
 def run_round(calls: Sequence[Call], new_handshake: Callable[[], Handshake]) -> None:
-    """Make one attempt for each of `calls` that is not pausing."""
+    """Make one attempt for each of `calls`, except those that are waiting out a backoff."""
     by_node = _due_by_node(calls)
     with ExitStack() as cleanup:
         sent: list[tuple[SocketNode, Connection, float, float]] = []

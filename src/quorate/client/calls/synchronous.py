@@ -167,7 +167,7 @@ class Session:
         return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {patience_ms:.0f} ms")
 
     def learn_ring(self, timeout_ms: float) -> None:
-        """Ask for the ring, each node for at most `timeout_ms`; raises `Unavailable` or `CallerError`."""
+        """Fetch the ring, waiting at most `timeout_ms` for each node. Raises `Unavailable` or `CallerError`."""
         to_close: list[SocketNode] = []
         try:
             self._ask_for_ring(partial(self._ask, timeout_ms=timeout_ms), to_close)

@@ -3,16 +3,17 @@
 Another cluster may have taken over a node's address, and would acknowledge the client's writes. So a connection carries
 no command until its node has named the expected cluster.
 
-The check also sends the client's clock, which the node uses to refuse late writes (`Command.dated`). A stalled node
-would misjudge that clock, so the client repeats the check after a slow reply.
+The check also sends the client's clock, which the node uses to refuse late writes (`Command.dated`). A node that reads
+the check late would misjudge that clock, so the client repeats the check after a slow reply.
 
 Invariants:
 - Both commands are sent in one write, so the handshake normally costs one round trip.
 - If the handshake fails, the caller's command has not been sent, and the failure reports that.
 - A node that cannot name its cluster is refused like one that names another.
-- Nodes check passwords slowly, and count wrong ones. So a PING first shows that the node responds, and the first login
-  then gets `LOGIN_PATIENCE_MS`.
-- A refused password becomes a `CallerError` only if all nodes refuse it, as a new one may not have reached all yet.
+- Nodes check passwords slowly, and count wrong ones. So a PING first confirms that the node responds. The first login
+  may then take up to `LOGIN_PATIENCE_MS`.
+- A refused password becomes a `CallerError` only if all nodes refuse it, since a new password may not have reached
+  every node yet.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class Handshake(msgspec.Struct, frozen=True):
         """
         commands = self.commands()
         if self.cluster_id is not None and len(replies) >= len(commands):
-            # Check the cluster id first: another cluster without a password refuses ours, but still reports its id.
+            # Check the id first: a different cluster without a password rejects AUTH, but still reports its id.
             told = replies[len(commands) - 1]
             if isinstance(told, bytes) and told != self.cluster_id.encode():
                 shown = told[:_ID_BYTES_SHOWN].decode("ascii", "backslashreplace")

@@ -1,7 +1,7 @@
 """Opens a connection of the asynchronous client: resolve the node's name, connect, and run the handshake.
 
-The TCP connect measures the node's distance, because the kernel accepts it even if the node is busy. A handshake that
-takes much longer shows that the node stalled.
+The TCP connect measures the network's round-trip time to the node (its distance), because the kernel accepts it even if
+the node is busy. A handshake that takes much longer shows that the node stalled.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ async def _run_handshake(
         took_ms = min(took_ms, now_ms() - now)
         if took_ms < way_ms + NODE_SILENT_AFTER_MS:
             break
-    # Measure the distance only without a password, because checking one takes longer than a round trip.
+    # Use this time as the node's distance only if no password was sent, because checking a password is slow.
     if handshake.password is None:
         node.record_distance(took_ms, not node.connections)
     return None

@@ -4,7 +4,7 @@ A signal handler may raise anywhere in a call, and the process may fork at any p
 locks and no counters:
 - A connection is either in the idle queue or belongs to one call. It returns to the queue only after the whole reply
   has arrived, so a late reply never reaches the next call. An interrupted call closes its connection.
-- The number of sockets is the number of live objects.
+- Sockets are counted in a weak set, so an interrupted call cannot leave the count wrong.
 
 `SocketNode` bounds the sockets of a node, and a thread waits if none is free. That wait does not count towards its
 call's time limit while the node answers other calls.
@@ -84,7 +84,8 @@ class Connection:
     def usable(self) -> bool:
         """True if the node has neither closed this idle connection nor sent anything on it.
 
-        This check before each use keeps a node's restart from turning the next write's outcome into an unknown one.
+        Without this check, the first write after a node's restart would use a dead connection, and get an unknown
+        outcome.
         """
         return not self._poll.poll(0) and (self._decrypted_byte_count is None or not self._decrypted_byte_count())
 
@@ -344,7 +345,7 @@ class SocketNode(Node):
             took_ms = min(took_ms, now_ms() - now)
             if took_ms < self._network_round_trip_ms + NODE_SILENT_AFTER_MS:
                 break
-        # Measure the distance only without a password, because checking one takes longer than a round trip.
+        # Use this time as the node's distance only if no password was sent, because checking a password is slow.
         if handshake.password is None:
             self.record_distance(took_ms, len(self._sockets) == 1)
         return None

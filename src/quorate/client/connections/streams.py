@@ -40,7 +40,8 @@ from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sen
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_MISSED_MS: Final = 1_000
 LONG_ITERATION_MS: Final = 30
-"""If a sweep or a write is delayed by more than this, the event loop was busy, and the node is not to blame."""
+"""If the periodic timeout check or a socket write is delayed by more than this, the event loop was busy, and the node
+is not to blame."""
 CLOSED: Final = "the client was closed"
 FULL: Final = f"{CALLS_WAITING_MAX} other calls of this client are already waiting"
 
@@ -67,7 +68,8 @@ class QueuedCall:
 
 
 class CallQueue:
-    """The calls that cannot be sent yet, because too many are in flight. Retries go first, as their time is running.
+    """The calls that cannot be sent yet, because too many are in flight. Retries go first, because their time limit has
+    already started.
 
     A program may start ten thousand calls at once, and their waiting time then reveals nothing about the cluster. So a
     call's time limit starts when it leaves the queue. A queued call fails only if the queue has not moved for its whole
@@ -140,7 +142,7 @@ class Traffic:
         self.connections: dict[Connection, None] = {}
         """The open connections, as an ordered set with the oldest first."""
         self.queue = CallQueue()
-        """Calls that wait for room among those in flight."""
+        """The calls that wait because too many requests are in flight."""
         self.sweep_planned = False
         self._planned_ms = 0.0
         self._sweep_was_delayed = False
@@ -187,7 +189,8 @@ class Traffic:
             raise
 
     def admit(self) -> None:
-        """Admit queued calls up to the in-flight limit. If one sends nothing, the next sweep admits another."""
+        """Admit queued calls up to the in-flight limit. If an admitted call sends nothing, the next sweep fills its
+        place."""
         if self.queue.calls:
             self.queue.admit_waiting(CALLS_IN_FLIGHT_MAX - self.in_flight - self.connecting, now_ms())
 
@@ -418,7 +421,8 @@ class Connection:
             raise
 
     def _on_interrupt(self) -> None:
-        """A signal handler raised during this step: close the connection, and recount the requests in flight."""
+        """Recover from an exception that a signal handler has raised: close the connection, and recount the requests in
+        flight."""
         self.abort(FailureKind.LOST, "a signal handler interrupted the client")
         self.node.in_flight = 0
         self._traffic.count()
@@ -452,7 +456,7 @@ class Connection:
                 self.node.silent_ms = max(silent_ms, self.node.silent_ms)
 
     def eof_received(self) -> None:
-        """Handle the node's end of the stream by letting the event loop close the connection."""
+        """Do nothing when the node closes its side, so that the event loop closes the connection."""
 
     def pause_writing(self) -> None:
         self.blocked = True

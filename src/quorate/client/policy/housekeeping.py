@@ -1,9 +1,9 @@
-"""The background work of a client: fetching the ring, and its schedule. No IO: `calls` sends the commands.
+"""Schedules a client's background work, and fetches the ring. It does no IO: `calls` sends the commands.
 
 The client asks known members first, then seeds, and suspected nodes last. It rotates through the members, because an
 isolated one has no newer ring. A member is asked only for a newer ring. A seed that is not a member must send its whole
-ring, which exposes a node of another cluster at that address. Such a seed is the gateway until a member responds (see
-`routing`).
+ring, which exposes a node of another cluster at that address. Until a member responds, all requests go to such a seed,
+which is called the gateway (see `routing`).
 """
 
 from __future__ import annotations
@@ -59,11 +59,11 @@ def learn_ring(
 ) -> Generator[tuple[NodeT, Command], Reply, None]:
     """Yields (node, command) pairs, receives their replies, and installs the first ring that arrives.
 
-    Afterwards the nodes in `to_close` are useful only to another call of this function, which reuses their connections.
+    The caller must close the nodes in `to_close` afterwards, or pass them to another call to reuse their connections.
 
-    Without a ring it raises `CallerError` if all nodes refuse the password, and `Overloaded` if one names a time to
-    retry. Otherwise it raises `CallerError` if one refuses the password or none is a Quorate node, or else
-    `Unavailable`. These last two list each node with its reason.
+    If no ring arrives, it raises `Overloaded` if a node has asked for a later retry. Otherwise it raises `CallerError`
+    if a node refuses the password or none is a Quorate node, and `Unavailable` in all other cases. Unless all nodes
+    refuse the password, these last two errors list each node with its failure.
     """
     failures: list[tuple[str, AttemptFailure]] = []
     for node in _sources(router, seeds, to_close):

@@ -17,7 +17,7 @@ from quorate.base.limits import (
 )
 
 UPDATE_ATTEMPTS_SHARE: Final = 0.75
-"""An update retries after a conflict only in this first share of its time limit, to leave time for its write."""
+"""The fraction of an update's time limit during which it retries after conflicts. The rest is left for its write."""
 CONTENTION_TIMEOUT_MS: Final = 60_000
 """How long an update or a transaction without a time limit of its own keeps retrying while other clients change its
 keys.
@@ -71,7 +71,8 @@ def contention_pauses(deadline_ms: float) -> Pauses:
 
 
 class _ContentionEstimate:
-    """Scales pauses to the time that attempts take, which grows with the number of competitors."""
+    """Computes the backoff after a conflict from the last attempt's duration, which grows with the number of competing
+    clients."""
 
     def __init__(self, now_ms: float) -> None:
         self._began_ms = now_ms
@@ -132,7 +133,7 @@ class UpdateTime:
         self._began_ms += waited_ms
 
     def restart(self, now_ms: float) -> None:
-        """Give the write a time limit of its own, after a read that has used up the time."""
+        """Restart the time limit, so that the write still has time after a read that has timed out."""
         self._began_ms = now_ms
 
     def pause_ms(self, now_ms: float, context: str) -> float:

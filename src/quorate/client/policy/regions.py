@@ -1,8 +1,8 @@
 """A client's region, and its distances to the others. This matters only in clusters with several regions.
 
 A client uses the region that its program names, or else the nearest. If no replica there responds, it uses the other
-regions, nearest first, until its own answers probes again. So a client's writes rarely alternate between regions, where
-a later one could arrive first.
+regions, nearest first, until its own region answers probes again. So a client's writes rarely alternate between
+regions, which could let a later write overtake an earlier one.
 
 To measure distances, a client connects to two nodes of each region. Clients choose different nodes, which spreads the
 load when a region fails. A client changes its region only if another is much nearer, for example if its own was down at
@@ -39,10 +39,11 @@ class Measured(Protocol):
 NodeT = TypeVar("NodeT", bound=Measured)
 _MEASURED_PER_REGION: Final = 2
 _MUCH_NEARER: Final = 0.5
+"""A client switches to another region only if its distance is below this fraction of the current region's."""
 _NEARER_MS: Final = 2
 """A region must be at least this much nearer before a client prefers it to the region of its seeds."""
 _TRIPS: Final = 3
-"""The number of round trips that connecting to a node and getting its first reply take."""
+"""How many round trips it takes to connect to a node and get its first reply."""
 _FARTHEST_MS: Final = 300.0
 """The distance that is assumed for a region until it has been measured."""
 _BITS_SHIFT: Final = 8

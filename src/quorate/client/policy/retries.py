@@ -39,7 +39,7 @@ _PERMANENT: Final = {
     FailureKind.FORBIDDEN: Forbidden,
 }
 _TIMER_ERROR_MS: Final = 1
-"""uvloop rounds its timers to milliseconds."""
+"""How early a timer may fire, since uvloop rounds its timers to milliseconds."""
 
 
 class RetryBudget:
@@ -113,7 +113,7 @@ class Operation(Generic[NodeT]):
         self._tokens_spent = 0
         self._failure: AttemptFailure | None = None
         self._needs_pause = False
-        """An overloaded node has requested a pause, which has not started yet."""
+        """True if an overloaded node has requested a pause that has not started yet."""
         self._tried_nodes: list[NodeT] = []
         """The nodes that were tried in the current round."""
         self._reasons: dict[tuple[str, FailureKind], str] = {}
@@ -169,7 +169,7 @@ class Operation(Generic[NodeT]):
         may follow."""
         failure = failure_of(self._command, reply)
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
-            # The call only waited for room while other calls got replies, so this does not count as a failed attempt.
+            # The call was only queued in the client while other calls got replies, so this is not a failed attempt.
             return
         self._attempts += 1
         self._tried_nodes.append(node)

@@ -11,8 +11,9 @@ it (Dynamo paper, §6.4). The replica with the lowest score wins:
   all nodes are suspected.
 - The latency of an unused node halves about once a second, so a slow node is eventually tried again.
 
-Time limits follow a node's *distance*, its fastest reply so far. Beyond `FAR_MS`, the latency never decays below the
-distance, and members start as suspected, so that probes connect them before a call needs them.
+Time limits depend on a node's *distance*, which is its shortest round trip so far. If that exceeds `FAR_MS`, the node's
+latency never decays below it. Such a node also starts as suspected, so that a probe connects to it before a call needs
+it.
 
 Behind port forwarding, a seed is reachable and the advertised addresses are not. That seed becomes the *gateway*: it
 gets all requests while all members are suspected. Members known only from such a seed start as suspected, and are
@@ -46,11 +47,13 @@ from quorate.metadata.placement.regions import RegionalLists, nodes_of_largest, 
 from quorate.net.address import split_address
 
 _BALANCE: Final = 8
+"""Added to a node's requests in flight in its score, so that small differences in load matter less than latency."""
 FAR_MS: Final = 100
 """The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """The time limit of a probe doubles for this many consecutive failures."""
 _FADE_INTERVAL_MS: Final = 1_000
+"""How often the latency estimate of an unused node is halved."""
 _WEIGHT: Final = 1 / 16
 """The weight of a new sample in the moving average of a node's latency."""
 
@@ -86,12 +89,13 @@ class Node:
         self.denied_at_ms = 0.0
 
     def handshake_ended(self, objection: AttemptFailure | None, now_ms: float) -> None:
-        """A new connection has finished its handshake. `objection` is the reason if it cannot be used."""
+        """Record the result of a new connection's handshake. `objection` is its failure, or None after a success."""
         self.denial = objection if objection is not None and objection.kind is FailureKind.DENIED else None
         self.denied_at_ms = now_ms
 
     def recent_denial(self, now_ms: float) -> AttemptFailure | None:
-        """Return the node's recent refusal of the password, as long as the client should not try to log in again."""
+        """Return the failure of the last login if the node refused the password too recently to try again, or else
+        None."""
         return self.denial if now_ms - self.denied_at_ms < LOGIN_INTERVAL_MS else None
 
     def observe(self, sample_ms: float) -> None:
@@ -165,7 +169,8 @@ class _View(Generic[NodeT]):
         self._lists = RegionalLists(ring, regions_of(ring))
         self._slots_per_partition = SLOTS // ring.partitions
         self._tables: dict[int, list[tuple[NodeT, ...] | None]] = {}
-        """For each scheme, the replicas of each partition. Entries are computed on first use."""
+        """For each placement scheme (see `Schemes`), the replicas of each partition. Entries are computed on first
+        use."""
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         scheme = self._of_bucket.get(bucket, self._default)
@@ -200,7 +205,8 @@ class Router(Generic[NodeT]):
         self.ring_questions = 0
         """The number of ring polls so far, which rotates the node that is asked first."""
         self.gateway: NodeT | None = None
-        """A seed that is not a member's address. It gets the requests while no member is reachable."""
+        """A seed whose address belongs to no member, such as a forwarded port. It gets all requests while no member is
+        reachable."""
         self._view: _View[NodeT] | None = None
         self._default_n = 0
         self._placement: Mapping[bytes, Placement] = {}
@@ -255,10 +261,11 @@ class Router(Generic[NodeT]):
     def install(
         self, ring: Ring, source: NodeT | None = None, default_n: int = 0, defaults: Placement | None = None
     ) -> list[NodeT]:
-        """Adopt `ring` from `source`; returns the nodes that are no longer members, for the caller to close.
+        """Adopt `ring`, which the node `source` has sent. Returns the nodes that are no longer members, for the caller
+        to close.
 
-        `default_n`: the n of buckets without properties; 0 if it is unknown, and derived from the number of members.
-        `defaults`: the placement of these buckets.
+        `default_n` and `defaults` are the n and the placement of buckets without properties. If `default_n` is 0, it is
+        derived from the number of members.
 
         Members without a usable client address are skipped, and the others serve their partitions. A member with a new
         address counts as a new node, without the old measurements. Raises `CallerError` for another cluster's ring, and
@@ -304,7 +311,8 @@ class Router(Generic[NodeT]):
         return departed
 
     def set_buckets(self, placement: Mapping[bytes, Placement]) -> None:
-        """Set the n, regions and pin of these buckets. Other buckets have the defaults."""
+        """Record where these buckets are stored (their n, regions and pinned partition). Other buckets use the
+        defaults."""
         if self._placement != placement:
             self._placement = placement
             if self._view is not None:
@@ -397,7 +405,7 @@ class Router(Generic[NodeT]):
         if len(self.nodes) == 1:
             return remaining_ms
         if far_ms and not command.timed:
-            return remaining_ms  # A change of a bucket cannot be sent again, so its only attempt gets all the time.
+            return remaining_ms  # A change of bucket properties cannot be retried, so it gets all the time.
         distance_ms = node.distance_ms + far_ms
         reserve_ms = 0.0 if node.abroad else self._reserve_ms
         patience_ms = (remaining_ms - reserve_ms if remaining_ms > 2 * reserve_ms else remaining_ms) / 2

@@ -52,7 +52,8 @@ _PUT_WITH_CONTEXT: Final = (
 _DELETE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
 _EMPTY_TIMEOUT: Final = option(b"TIMEOUT", b"")
 _UNORDERED: Final = b"UNORDERED"
-"""The option that lets a node run a connection's requests concurrently. That is safe, as each has its own caller."""
+"""The option that lets a node run a connection's requests in any order. That is safe, because they come from
+independent calls."""
 _STRICT: Final = b"$6\r\nSTRICT\r\n"
 _GET: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
 
@@ -75,7 +76,7 @@ def bucket_of(name: object) -> bytes:
 def name_of(bucket: bytes, key: object) -> bytes:
     """The canonical RESP name of a key. Raises `CallerError` if the key is invalid.
 
-    User input has the type `object`, because compiled code would otherwise raise its own `TypeError` first.
+    `key` is annotated as `object`, because compiled code would otherwise raise its own `TypeError` first.
     """
     if isinstance(key, str):
         data = key.encode("utf-8", "surrogateescape")
@@ -270,7 +271,7 @@ def ping_command() -> Command:
 
 
 def cluster_command() -> Command:
-    """Ask the node which cluster it belongs to, and show it this client's clock."""
+    """Build the command that asks a node for its cluster's id, and sends it this client's clock reading."""
     head = encode(b"KV.CLUSTER", _UNORDERED, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
     return Command("KV.CLUSTER", head, bytes, Safety.READ, timed=True, dated=True)
 
@@ -278,8 +279,8 @@ def cluster_command() -> Command:
 def ring_of_reply(reply: bytes) -> tuple[Ring, int, Placement]:
     """Decode a reply to KV.RING into the ring for reads, the default n or 0, and the default placement.
 
-    Raises `PeerError` if the ring is invalid. A change in progress is left out, because a later version names the new
-    replicas for reads.
+    Raises `PeerError` if the ring is invalid. A membership change in progress is ignored, because reads move to the new
+    replicas only in a later ring version.
     """
     try:
         told = msgspec.json.decode(reply, type=RingReply)
@@ -326,7 +327,7 @@ os.register_at_fork(after_in_child=renew_operation_ids)
 def update_restarts(attempts: object) -> int:
     """Return how often an update that certainly failed may restart with a new time limit. Raises `CallerError`.
 
-    The first time limit already covers the default number of `attempts`, so only those above it cause restarts.
+    The retries within the first time limit count as `UPDATE_ATTEMPTS_DEFAULT` attempts. Each further one is a restart.
     """
     if isinstance(attempts, int) and 1 <= attempts <= UPDATE_ATTEMPTS_MAX:
         return max(0, attempts - UPDATE_ATTEMPTS_DEFAULT)

@@ -86,7 +86,8 @@ class AttemptFailure:
 class Command:
     """An encoded command, with what the retry policy needs to know about it.
 
-    Each attempt of a `timed` command appends its time limit to `head`, and that of a `dated` one also its send time.
+    `head` is the encoded command. If it is `timed`, each attempt appends its time limit. If it is `dated`, each attempt
+    also appends its send time.
     """
 
     __slots__ = (
@@ -132,7 +133,8 @@ class Command:
         self.repeated = False
         """True if the same write may also be sent by another command, as when an import is resumed."""
         self.age_ms = 0.0
-        """The time from when an earlier command first sent the same write until this command's first attempt, or 0."""
+        """If an earlier command has sent the same write, how long before this command's first attempt it did so.
+        Otherwise 0."""
         self.waited_ms = 0.0
         """The time that the command has waited in the client's queue, which does not count towards its time limit."""
         self.dated = dated
@@ -146,8 +148,8 @@ class Command:
         return Command(self.verb, self.head, self.expects, self.safety, NO_SLOT, self.timed, self.also, self.dated)
 
     def payload(self, attempt_ms: float, now_ms: float, distance_ms: float = 0.0) -> bytes:
-        """Return the bytes for an attempt with the time limit `attempt_ms`, of which the round trip takes
-        `distance_ms`."""
+        """Return the bytes to send for one attempt. The node's time limit is based on `attempt_ms` minus `distance_ms`,
+        the round-trip time."""
         if self.dated:
             limit = limit_ms(attempt_ms - distance_ms)
             if self.may_be_done or self.age_ms:

@@ -1,9 +1,9 @@
 """Conditional writes (RFC 9110, §13), which only `conflicts=none` buckets support.
 
 In such a bucket, a value's entity tag is its context in quotes. The store checks one condition for each write: present,
-absent or unchanged. So the first attempt uses a store condition that implies the request's conditions. If that fails,
-the conditions are evaluated on the value that the store returns, and the next attempt requires that value to be
-unchanged.
+absent or unchanged. HTTP allows more, so the first attempt uses a store condition that is at least as strict as the
+request's. If that fails, the HTTP conditions are evaluated on the value that the store returns, and the next attempt
+requires that value to be unchanged.
 
 A write whose conditions are not met gets a 412 with the current value, which saves the client a read.
 """
@@ -49,8 +49,8 @@ def is_conditional(call: Call) -> bool:
 
 
 async def write_if_met(call: Call, write: Callable[[int, Context | None], Awaitable[PutResult]]) -> PutResult:
-    """Call `write` with a condition and its context. If the result is not `done`, its `before` is the key's current
-    value."""
+    """Call `write(condition, context)` until the write is done, or the request's conditions are known to fail. In that
+    case, the result's `before` is the key's current value."""
     match: Tags | None = call.options.get("If-Match")
     result = None
     if match is None:

@@ -83,7 +83,7 @@ async def _page(call: Call, after: str) -> feeds.ChangesPage:
 
 
 async def _poll(call: Call, after: str, until_ms: float) -> feeds.ChangesPage | None:
-    """Read the next page. Before `until_ms`, a temporary failure returns None instead of raising."""
+    """Read the feed's next page. Until the time `until_ms`, a temporary failure returns None instead of raising."""
     try:
         return await _page(call, after)
     except Problem as problem:

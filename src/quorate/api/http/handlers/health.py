@@ -1,8 +1,8 @@
 """Handlers for monitoring: liveness, readiness and metrics.
 
-/healthz and /readyz need no password and accept any host name, because probes know neither. Liveness shows only that
-the event loop runs: a node in read-only mode is alive, since a restart would not repair its disk. Readiness shows
-whether clients should use this node.
+/healthz and /readyz need no password and accept any host name, because health probes are not configured with either.
+Liveness shows only that the event loop runs: a node in read-only mode is alive, since a restart would not repair its
+disk. Readiness shows whether clients should use this node.
 """
 
 from __future__ import annotations

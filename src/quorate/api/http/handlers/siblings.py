@@ -1,8 +1,9 @@
 """Builds the response to a read: the key's value, or a 300 with all its siblings.
 
-The entity tag is strong. It is a hash of the context, of the dots of the unexpired siblings (expiry does not change the
-context), and of the response's format. A multipart boundary is derived from the tag, so equal tags mean equal bytes. In
-a `conflicts=none` bucket the tag is the context itself, so that writes can use it as a condition (`conditions`).
+The entity tag is strong. It is a hash of the context, of the version ids (dots) of the unexpired siblings (expiry does
+not change the context), and of the response's format. A multipart boundary is derived from the tag, so equal tags mean
+equal bytes. In a `conflicts=none` bucket the tag is the context itself, so that writes can use it as a condition
+(`conditions`).
 
 Values are untrusted, and are served from the dashboard's origin. So browsers are told to sandbox them, and not to guess
 their type.
@@ -146,8 +147,8 @@ def http_date(unix_s: int) -> str:
 
 
 def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
-    """The entity tag of a response. It leaves out the newer fields of the context, so that all releases compute the
-    same tag."""
+    """The entity tag of a response. It ignores the context fields that later releases added, so that all releases
+    compute the same tag."""
     token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
     form = "".join([f"|{sibling.actor}:{sibling.counter}" for sibling in siblings])
     return xxh3_64_hexdigest(f"{token}{form}{'|multipart' if multipart else ''}".encode())

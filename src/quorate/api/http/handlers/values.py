@@ -29,6 +29,7 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import encode_context
 
 _NO_BODY_MAX = 64 * 1024
+"""The size limit for the body of a DELETE, which is read and discarded."""
 
 
 async def get_value(call: Call) -> web.StreamResponse:

@@ -46,8 +46,8 @@ _AT_LEADER = (
     *("xadd", "xack", "xdel", "xtrim", "xclaim", "xautoclaim"),
     *("zremrangebyscore", "zremrangebyrank", "zremrangebylex"),
 )
-"""The queue commands that read a key and then write it, and so run at the leader. Pops, `MULTI` and scripts run there
-too, but have their own code for that."""
+"""The commands of job queues that read a key and then write it. They run at the key's leader, where they cannot lose a
+race. Pops, `MULTI` and scripts run there too, but have their own code for that."""
 
 
 def _table(commands: list[Command]) -> dict[bytes, Command]:

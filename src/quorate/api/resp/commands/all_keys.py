@@ -1,7 +1,8 @@
 """Commands on all keys of a database that the user may read: SCAN, KEYS, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL.
 
-Every node lists all keys, as a plain client expects. A cluster client scans every node, and would get duplicates. It
-can ask for each node's own slots with a client name, which most libraries can set on all their connections.
+Every node lists all keys, as a plain client expects. A cluster client scans every node, and would get duplicates. To
+get only each node's own slots, it can end its client name with `@slots`. Most libraries can set a name on all their
+connections.
 
 FLUSHDB deletes every bucket of the database that the user may write. Otherwise `shop:1:x`, which is in the bucket
 `shop`, would survive the flush of a cache with that prefix.
@@ -31,7 +32,8 @@ from quorate.data.key_patterns import KeyPattern
 from quorate.interface.reports.bucket_sizes import CountRequest
 
 LISTED_KEYS_MAX: Final = 10_000
-"""DBSIZE lists this many keys with a quorum. If there are more, it has the replicas count them."""
+"""DBSIZE counts up to this many keys by listing them with quorum reads. Beyond that, it asks the replicas for
+counts."""
 _OWN_SLOTS: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 

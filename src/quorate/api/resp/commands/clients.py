@@ -137,7 +137,8 @@ def _local_address(connection: RespConnection) -> str:
 
 
 def _client_info_line(connection: RespConnection) -> bytes:
-    """Describe a client with Redis's fields. `cmd` is its last unanswered command, and unmeasured buffers show 0."""
+    """Return a client's line for CLIENT LIST. `cmd` is its last unanswered command. Buffer sizes that Quorate does not
+    measure are 0."""
     subscribed = [0] * 3 if connection.subscriber is None else list(map(len, connection.subscriber.names))
     queued, usage = connection.transaction, connection.pending[-1].usage if connection.pending else None
     flags = "P" * any(subscribed) + "x" * (queued is not None) + "b" * connection.is_blocked()
@@ -260,7 +261,8 @@ async def _user_of(server: RespListener, number: int) -> list[bytes] | Failure:
 
 
 def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[bytes]) -> list[bytes]:
-    """Return all prefixes of a client with BCAST, or none. Raises `CallerError` for contradictory options."""
+    """Return the key prefixes that a client tracks once `added` are included. Without BCAST, there are none. Raises
+    `CallerError` for contradictory options."""
     before = options if tracker is None else tracker.options
     if added and b"BCAST" not in options:
         raise CallerError("PREFIX option requires BCAST mode to be enabled")

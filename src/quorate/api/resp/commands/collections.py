@@ -59,7 +59,8 @@ def intercard_command(kinds: bytes) -> DataCommand:
 def random_member_command(
     kind: bytes, option: bytes = b"", encode: Callable[[Any, bool], bytes] | None = None
 ) -> DataCommand:
-    """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. With the option, `encode` encodes each value."""
+    """SRANDMEMBER, HRANDFIELD or ZRANDMEMBER key [count [option]]. If `option` (such as WITHVALUES) is given, the reply
+    includes each member's value, encoded by `encode`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option

@@ -89,8 +89,8 @@ def _filter_command_names(names: list[str], options: list[str]) -> list[str]:
 
 @lru_cache(maxsize=_ENTRIES_MAX)
 def _entry(name: str, entry: Command | None) -> bytes:
-    """Encode a command's description. An unsupported command (`entry` is None) claims to have a key, because cluster
-    clients would otherwise not send it, and their users would not see the reason."""
+    """Encode a command's description. An unsupported command (`entry` is None) is described as having a key. Otherwise
+    cluster clients would not send it, and their users would never see the error that explains why it is unsupported."""
     about: list[Any] = [name, -1, [], 1, 1, 1]
     if entry is not None:
         about = [name, entry.arity, entry.flags, entry.first_key, entry.last_key, entry.key_step]

@@ -25,7 +25,7 @@ from quorate.values.requests import PutRequest
 
 _UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9
-"""Any number with this many digits is a valid TTL in both units, and a valid increment."""
+"""A number with at most this many digits is always a valid increment, and a valid TTL in seconds or milliseconds."""
 
 
 class PendingGet(PendingReply):
@@ -101,7 +101,8 @@ def _get_in_sequence(connection: RespConnection, arguments: list[bytes]) -> None
 
 
 def in_sequence(name: str, general: Handler) -> Handler:
-    """Return the handler with which a command joins its connection's sequence: `general`, or a faster one."""
+    """Return the handler that runs a command in pipeline order (see `sequences`): a fast-path handler if the command
+    has one, and otherwise `general`."""
     if name == "get":
         return _get_in_sequence
     if name in ("incr", "incrby", "decr", "decrby"):

@@ -1,4 +1,4 @@
-"""Implements `redis.call`: a script's commands run on the copies of the keys in its transaction."""
+"""Implements `redis.call`. A script's commands run on its transaction's private copies of the keys."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from quorate.metadata.users import Account
 _RERUN_SCRIPT: Final = replies.error("ERR", "the script needs data that is not loaded yet, and will run again")
 _WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
-"""The minimum size of a SCAN page inside a script, because each page costs another run of the script."""
+"""The minimum size of a SCAN page inside a script. It is large, because the script is restarted for each page."""
 _KEYS_PER_STEP: Final = 512
 _SHORT_ARGUMENTS_MAX: Final = 32
 _SHORT_COMMANDS: Final = frozenset(
@@ -56,7 +56,7 @@ class ScriptCalls:
         return self._call.database.transaction_bytes_max
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
-        """Run a command without a pause, and return its reply."""
+        """Run a command without yielding to the event loop, and return its reply."""
         self._call.resp3 = resp3
         self._call.in_script = True
         try:

@@ -96,7 +96,8 @@ async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], onl
 
 
 class _ScriptRuns:
-    """The repeated runs of one script call. Each run passes on the keys and replies that it has found to the next."""
+    """The runs of one script call. A script runs again if it needs keys or replies that are not loaded yet, and each
+    run reuses what the earlier ones have loaded."""
 
     def __init__(self, digest: bytes, source: bytes, invocation: Invocation, only_reads: bool) -> None:
         self._script = (digest, source, invocation)
@@ -108,7 +109,7 @@ class _ScriptRuns:
         scripts, workspace = call.connection.server.scripts, call.workspace
         assert workspace is not None, "a script is a transaction"
         clock, long_steps = call.database.clock, call.database.long_steps
-        # Yield between scripts, or a pipeline of short ones would stall the node. A leader yields between programs.
+        # Yield between scripts, or a pipeline of short ones would stall the node. A leader already yields elsewhere.
         if long_steps.is_spent and not workspace.at_leader:
             await long_steps.wait()
         lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()

@@ -68,7 +68,7 @@ def parse_score(text: bytes, problem: str = "value is not a valid float") -> flo
 
 
 async def _members_reply(call: Call, entries: list[Entry], with_scores: bool) -> bytes:
-    """Encode members, optionally with their scores. A long list of `entries` is emptied."""
+    """Encode members, optionally with their scores. If `entries` is long, the list is emptied as it is encoded."""
     if not with_scores:
         return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
     return await long_replies.pairs(call, entries, lambda entry: b"".join(_pair(*entry, call.resp3)))

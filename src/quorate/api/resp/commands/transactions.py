@@ -2,7 +2,7 @@
 
 EXEC replies with the header of an array, and has the connection replay the queued commands. Their replies follow as the
 elements. So a batch has the limits, rights and ordering of any pipeline. In `conflicts=none` buckets its commands form
-one transaction (`batches`). Elsewhere, other clients can read and write between them.
+one transaction (`batches`). In other buckets, other clients can read and write between the commands.
 
 A command that its bucket always refuses aborts the batch when it is queued (`bucket_refusals`).
 

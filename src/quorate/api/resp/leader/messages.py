@@ -1,4 +1,4 @@
-"""A program and its result, as they travel between a client's node and the leader (`programs`)."""
+"""The messages with which a client's node has the leader run commands: a `Program` and its result (see `programs`)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ _decode_deliveries: Final = msgspec.json.Decoder(Deliveries).decode
 
 
 class Program(msgspec.Struct, array_like=True, gc=False):
-    """Either a pop, the commands of a `MULTI`, or one command that its connection has checked and counted."""
+    """Work for the leader: a pop, the commands of a `MULTI`, or a single command whose rights check and statistics the
+    client's node has already handled."""
 
     take: Take | None = None
     commands: Sequence[list[bytes]] = ()
@@ -35,7 +36,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     announces: bool = False
     has_former_names: bool = False
     library: bytes = b""
-    """For FCALL, the id of the library's code, as the client's node looked it up."""
+    """For FCALL, the id of the library code that the client's node has found for the function."""
     may_wait: bool = False
 
     def all_commands(self) -> Sequence[list[bytes]]:
@@ -43,7 +44,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
 
 
 class Ran(msgspec.Struct, array_like=True, gc=False):
-    """The result of a program."""
+    """What the leader returns after running a `Program`."""
 
     replies: list[bytes] = []
     popped: Popped | None = None

@@ -1,8 +1,8 @@
 """Sends whole commands, `MULTI`s, scripts and pops to the leader of their keys (`data.transactions.outbox`).
 
-A program includes the connection state that its commands need, so the leader keeps no state per client. Its events and
-messages return with its result, and the client's node publishes them. So a retry publishes nothing twice. `runner` is
-the leader's end.
+Each such unit of work is called a *program*. A program includes the connection state that its commands need, so the
+leader keeps no state per client. Its events and messages return with its result, and the client's node publishes them.
+So a retry publishes nothing twice. `runner` is the leader's end.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _RESOLVE_MS: Final = 2 * limits.REQUEST_TIMEOUT_DEFAULT_MS
 
 
 class Declined(Exception):
-    """No leader has run a program, or ever will. The caller must run it on this node."""
+    """Raised if the leader has not run a program and never will. The caller must run the commands on this node."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -78,13 +78,14 @@ async def run_without_blocking(call: Call, keys: Sequence[Key]) -> Ran:
 
 
 async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes], only_reads: bool) -> Ran:
-    """Run a command after its connection's earlier commands. If `keys` is empty, it waits its turn and is declined."""
+    """Run a command at the leader, after its connection's earlier commands. If `keys` is empty, this only waits for the
+    command's turn, and then raises `Declined`."""
     keys = keys if len(arguments) <= _ARGUMENTS_MAX else ()
     return await _send(call, call.connection.sequence, keys, only_reads, Program(command=arguments if keys else None))
 
 
 def at_leader(command: Command) -> Command:
-    """Have a command that reads and then writes its key run at the leader, where it cannot lose a race."""
+    """Wrap a read-modify-write command so that it runs at its key's leader, where it cannot lose a race."""
     run: DataCommand | None = command.run
     assert run is not None and command.on_one_key
 
@@ -100,7 +101,7 @@ def at_leader(command: Command) -> Command:
 
 
 def group_for(call: Call, keys: Sequence[Key]) -> Group:
-    """Return the group whose leader can run the call's program, or () if there is none."""
+    """Return the replica group whose leader can run this call on `keys`, or () if there is none."""
     server = call.connection.server
     transactions = server.store.transactions()
     needs_batches = server.announces or server.first_release_names
@@ -156,8 +157,9 @@ async def _send(
 
 
 def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
-    """Publish the events and messages in a program's result. `unannounced` lists the program's keys if it collected no
-    events. They are invalidated in case a client has begun to track keys since the program was sent."""
+    """Publish the events and messages in a program's result. If the leader was not asked to collect events,
+    `unannounced` lists the keys that may have been written. They are invalidated in case a client has turned on
+    tracking since the program was sent."""
     server = call.connection.server
     notifications = server.store.notifications
     for key, named in ran.events:
@@ -171,7 +173,8 @@ def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
 
 
 def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
-    """True to keep resolving a program's unknown outcome. A program that may pop gets as much time as a pop."""
+    """True if the node should keep trying to learn a program's unknown outcome. A program that may pop gets the longer
+    time limit of a pop."""
     if call.on_pop is not None and any(map(call.connection.server.may_pop, program.all_commands())):
         call.on_pop()
     return otherwise()

@@ -1,4 +1,4 @@
-"""Runs the programs that reach this node as a group's leader (`programs`), with the commands' usual code."""
+"""Runs the commands that other nodes send to this node as their leader (see `programs`), with the usual handlers."""
 
 from __future__ import annotations
 
@@ -80,10 +80,11 @@ class ProgramRunner:
         self._server, self._connection = connection.server, connection
         self._connection.set_unordered(True)
         self._fed: tuple[LeaderKeys | None, set[Key]] = (None, set())
-        """The latest batch, and the keys to which it has pushed elements that blocked clients are waiting for."""
+        """The leader's latest batch of programs, and the keys with blocked clients to which that batch has pushed."""
 
     def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
-        """Implements `values.transactions.protocol.RunProgram`."""
+        """Run a program, and return its encoded result, or None to decline
+        (`values.transactions.protocol.RunProgram`)."""
         server, connection, account = self._server, self._connection, EVERYTHING
         try:
             if encoded_program[:1] in (GET, PUT):

@@ -1,4 +1,4 @@
-"""The simplest programs: the one get or put of a command on the fast path (`commands.plain`), in a sequence.
+"""Sends a single get or put to the leader, for a fast-path command (`commands.plain`) in an ordered pipeline.
 
 The leader applies the request, and needs no session or coroutine. If the request fails, the leader declines it, and the
 client's node then runs it normally to get the error.
@@ -23,7 +23,8 @@ from quorate.values.transactions.protocol import LeaderKeys
 
 GET: Final = b"G"
 PUT: Final = b"P"
-"""`GET` or `PUT` is the first byte of these programs. All other programs begin with a MessagePack array header."""
+"""The first byte of an encoded get or put. It distinguishes them from a `Program`, which begins with a MessagePack
+array header."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_key: Final = msgspec.msgpack.Decoder(Key).decode

@@ -6,7 +6,7 @@ vote. While they disagree, no data is at risk, because any node serves any key.
 While the first candidate is healthy, it is also the leader of the default bucket. Always naming the current leader
 instead would switch masters more often, and at each switch some clients drop their connections and resend commands.
 
-Nothing is probed until a client has used some node as a Sentinel.
+Nodes start probing each other's readiness only after a client has used one of them as a Sentinel.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorate.net.address import split_address
 PROBE: Final = [b"SENTINEL"]
 _PROBE_INTERVAL_MS: Final = 200
 _CUT_OFF_TICKS: Final = 10
-"""After this many intervals without any ready node, this node counts as cut off."""
+"""After this many probe intervals without a ready node, this node disconnects its clients so that they try another."""
 
 
 class Sentinel:
@@ -43,7 +43,7 @@ class Sentinel:
         self._tasks, self._disconnect_clients = tasks, disconnect_clients
         self.name = SENTINEL_NAME
         self.master: Member | None = None
-        """The latest master. It is kept while `is_down` is true."""
+        """The most recently chosen master. It keeps its value while `is_down` is true."""
         self.is_down = True
         """True if no ready node is known."""
         self._is_ready: dict[int, bool] = {}
@@ -71,7 +71,8 @@ class Sentinel:
         self._choose()
 
     def answer_probe(self) -> list[bytes]:
-        """Return an empty reply if this node is ready. Nodes of 0.11.0 ignore the question, and so count as ready."""
+        """Answer a peer's readiness probe. An empty reply means ready, so nodes of release 0.11.0, which ignore the
+        probe, count as ready."""
         self._task.wake()
         return [] if self._is_ready_here() else [b"UNREADY"]
 

@@ -21,7 +21,7 @@ from quorate.interface.store import Store
 UPDATE: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
 _PEER_WAIT_MS: Final = 250
-"""How long the confirmation of a subscription waits for peers to count it. A slower peer still delivers messages."""
+"""How long SUBSCRIBE delays its reply until peers have the new count. Delivery does not depend on that count."""
 _SILENCE_MS: Final = 1_500
 """An unreachable node's subscribers still count for this long after its last update, since it may soon be back."""
 
@@ -31,6 +31,8 @@ Subject = tuple[int, bytes]
 
 @dataclass
 class _Outbox:
+    """The subscriptions whose counts have yet to be sent to one peer."""
+
     unsent: dict[Subject, None]
     sequence: int = 0
     is_sending: bool = False
@@ -38,6 +40,8 @@ class _Outbox:
 
 @dataclass
 class _Copy:
+    """This node's copy of one peer's subscriber counts."""
+
     counts: dict[Subject, int] = field(default_factory=dict)
     patterns: Patterns = field(default_factory=Patterns)
     sequence: int = 0
@@ -65,7 +69,8 @@ class SubscriberCounts:
         return count
 
     def renew(self) -> None:
-        """Repair the peers' copies, and drop those of dead peers. Call it periodically."""
+        """Send this node's counts to peers that may lack them, and drop the counts of dead peers. Call it
+        periodically."""
         oldest_ms = self._clock.monotonic_ms() - _SILENCE_MS
         for number, copy in list(self._copies.items()):
             if copy.updated_ms < oldest_ms and not (number in self._peers() and self._store.reachable(number)):

@@ -1,7 +1,7 @@
 """Converts Lua values to and from JSON, MessagePack and binary numbers, with the results of Redis's libraries.
 
 msgspec does most of the work. It parses only UTF-8, and Lua's strings hold any bytes, so slower parsers take the rest.
-Python has control here, so Lua's limits do not apply, and a conversion has to check them itself.
+This code runs in Python, where Lua does not enforce a script's time and memory limits, so it checks them itself.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _UTF_8: Final = ("utf-8", "surrogateescape")
 _FEW_VALUES: Final = 32
 _VALUE_BYTES: Final = 16
 _BYTES_BETWEEN: Final = _FEW_VALUES * _VALUE_BYTES
-"""How much is converted between two checks of the limits."""
+"""How many bytes are converted between two checks of the script's time and memory limits."""
 _TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
 """More tables than this cannot fit into a Lua state."""
 _SHORT_BYTES: Final = 256 * KIB
 _PACKED_DEPTH_MAX: Final = 16
-"""Deeper tables become nil, which also ends cycles."""
+"""Tables nested deeper than this are encoded as nil in MessagePack, which also stops cyclic tables."""
 _NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
 _SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
 """The formats of what follows a MessagePack marker: a number (`_NUMBERS`), or the size of a string, array or map."""
@@ -75,7 +75,7 @@ class Conversion:
             raise CallerError(NESTED)
         convert, depth, began = self._to_lua, depth - 1, self._size
         if len(value) > _FEW_VALUES:
-            # Add the items one by one, to check the time: Lua is slow to add many similar strings.
+            # Add the items one by one, to check the time limit in between: Lua is slow to add many similar strings.
             table = self._table()
             for key, item in enumerate(value, 1) if kind is list else value.items():
                 self._count(_VALUE_BYTES)
@@ -260,8 +260,8 @@ def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> byte
 
 
 def _header(size: int, short: int, short_sizes: int, long: int) -> bytes:
-    """Encode a MessagePack header. `short` is the first marker that includes the size, and `long` the marker of a
-    two-byte size.
+    """Encode a MessagePack header. A size below `short_sizes` is added to the marker `short`. `long` is the marker for
+    a two-byte size.
     """
     if size < short_sizes:
         return bytes((short + size,))

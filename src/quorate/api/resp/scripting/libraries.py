@@ -1,7 +1,7 @@
 """Stores the libraries of FUNCTION LOAD, as the fields of one hash in a `conflicts=none` bucket of their own.
 
 So they are replicated and backed up like all keys, and the rights to that bucket decide who may read and change them.
-A node uses its copy for `_LEASE_MS`, and a change waits that long before it replies. No later call runs the old code.
+A node caches them for `_LEASE_MS`. A change waits that long before it replies, so no later call runs the old code.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def _function(name: bytes, description: Any, flags: Any) -> Function:
 
 
 class Libraries:
-    """One node's access to the libraries, with its copy of them."""
+    """Reads and changes the stored function libraries, and caches them on this node."""
 
     def __init__(self, store: Store, database: Database) -> None:
         self._store, self._database = store, database

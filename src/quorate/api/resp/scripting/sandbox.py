@@ -6,7 +6,7 @@ runs inside a protected call: `sandbox.lua` sets the limit on entry, and raises 
 A script first runs on the event loop's thread, and gets a few milliseconds. If it needs more, it starts again in a new
 Lua state, and pauses regularly for other requests. Lua 5.1 cannot yield from a hook or inside `pcall`, so that run has
 a thread of its own, which serves only as a coroutine: the thread and the event loop never run at the same time.
-Short commands run on that thread too, because a switch of threads costs as much as one of them.
+Short commands run on the script's thread too, because a thread switch costs as much as such a command.
 """
 
 from __future__ import annotations
@@ -49,12 +49,14 @@ Call = Callable[[list[bytes], bool], bytes]
 Outcome = tuple[bool, bytes, int]
 """(True, the reply, 0) if a script has finished, or else (False, the error, its line or 0)."""
 NEEDS_STEPS: Final = replies.error("ERR", "the script runs again, in steps")
-"""The reply to a command that is too long to run without a pause."""
+"""An internal reply for a command that would block the event loop for too long. It restarts the script in the mode that
+can pause."""
 _FILES: Final = ("bounds", "codecs", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
-"""The limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
+"""The memory limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
 _ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
-"""Extra memory while Python has control: enough for the largest reply, even if Lua's stack and string table double."""
+"""The extra memory that Lua may use while Python code runs: enough for the largest reply, even if Lua's stack and
+string table double."""
 _NAMES_BYTES: Final = 4 * MIB
 """Extra room in the data limit for command and key names, which the sandbox cannot tell apart from written data."""
 _COPIES_OF_DATA: Final = 3
@@ -65,7 +67,8 @@ _ARGUMENTS_BETWEEN: Final = 32
 _TOO_LONG: Final = b"the script has run for too long"
 _NO_MEMORY: Final = b"ERR " + NO_MEMORY.encode()
 _SHORT_BYTES: Final = 4 * KIB
-"""A reply of this size fits into a state that is at most a quarter full, even if its stack and string table double."""
+"""The largest reply that needs no extra memory. It fits into a Lua state that is at most a quarter full, even if the
+state's stack and string table double."""
 _STEP_S: Final = ISOLATED_STEP_MS / 1000
 _STOP: Final = replies.error("ERR", "the script was stopped")
 _THREAD_STACK_BYTES: Final = 16 * MIB
@@ -131,7 +134,7 @@ class _Coroutine:
 
 
 class LuaSandbox:
-    """One Lua state. Once it is `spent`, it should be replaced."""
+    """One Lua state in which scripts run. Once `spent` is True, it should be replaced with a new one."""
 
     LATE: Final = b"ERR " + _TOO_LONG
     STOPPED: Final = (LATE, _NO_MEMORY)
@@ -153,17 +156,17 @@ class LuaSandbox:
         )
         self._call: Call = _no_command
         self._ask: Call | None = None
-        """Set while a script runs in steps. Calling it without a command pauses the script."""
+        """Runs the commands of a long script, and is None otherwise. An empty command only pauses the script."""
         self.spent = self.has_sent_too_much = False
         self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
         self._needs_steps = False
         self._scale = 1.0
-        """The factor for the memory limits. It grows with the largest input of a script that runs in steps."""
+        """The factor by which the memory limits are multiplied. It grows with the largest input of a long script."""
         self._own_end = self._whole_end = 0.0
-        """The script's deadlines in its thread's processor time: for its own work, and including its commands."""
+        """Two deadlines, in the thread's CPU time: one for the Lua code alone, and one that includes its commands."""
         self._check_at = 0.0
         """When a conversion next reads the processor time, which takes a system call."""
-        # A cycle through Lua would keep a spent state until Python's next full collection.
+        # A reference cycle through Lua would keep a discarded state alive until Python's next full garbage collection.
         weak = weakref.proxy(self)
         called = {
             b"call": partial(LuaSandbox._on_call, weak),
@@ -223,7 +226,8 @@ class LuaSandbox:
         )
 
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
-        """Run a script that `run` has stopped, and let other requests run in between. The state is spent afterwards."""
+        """Run a script that was too slow for `run`, with pauses for other requests. Afterwards, this Lua state must not
+        be reused."""
         self.spent = True
         self._data_bytes_max = most = max(SCRIPT_DATA_BYTES_MAX, commands.data_bytes_max())
         if (size_bytes := invocation.size_bytes()) > most:
@@ -338,7 +342,7 @@ class LuaSandbox:
     def _on_call(self, resp3: bool, *given: Any) -> tuple[bytes, float]:
         """Run a command for `redis.call`, given its arguments or a table of them. No exception may reach Lua.
 
-        Returns the reply, and the time, which saves Lua another call.
+        Returns the reply and the current time, which saves Lua a separate call for the clock.
         """
         began = perf_counter()
         try:
@@ -439,7 +443,7 @@ class Commands(Protocol):
         """Return how many keys the script has declared or used so far."""
 
     def data_bytes_max(self) -> int:
-        """Return the limit on the arguments of a script that runs in steps, and on each reply that it gets."""
+        """Return the size limit for the arguments of a long script, and for each reply that it gets."""
 
     def limit_by(self, is_late: Callable[[], bool]) -> None:
         """Have a long command in `reply_to` fail once `is_late` returns True."""

@@ -26,6 +26,7 @@ CHANNEL: Final = b"\0script"
 FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
 MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
 _DECLINED_MS: Final = 1_000
+"""After a leader has declined a script, the script runs on the client's node for this long."""
 _FIRST_LINE_BYTES_MAX: Final = 1024
 _OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
@@ -33,7 +34,8 @@ _BUSY: Final = Failure("overloaded", "not done: this node is running too many lo
 
 
 class ScriptIsLong(CallerError):
-    """Raised when a script has used up its time."""
+    """Raised when a script exceeds its time limit. After a first run without pauses, it is then run again with
+    pauses."""
 
 
 def flags_of(body: bytes) -> list[bytes]:
@@ -68,7 +70,7 @@ class Scripts:
         """The scripts that have been compiled in the current Lua state."""
         self._sandbox: LuaSandbox | None = None
         self.long_runs: list[Commands] = []
-        """The scripts that are running in steps."""
+        """The long scripts that are running now, with pauses for other requests."""
         self.declined_ms: dict[bytes, float] = {}
         """When a leader has last declined each script (`api.resp.leader.programs`)."""
 

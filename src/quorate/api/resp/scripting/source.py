@@ -11,16 +11,17 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, MIB, SCRIPTS_BYTES_MAX
 
 _BRANCHES: Final = [re.compile(rb"%b\b(?<!\w%b)" % (word, word)) for word in (b"and", b"or", b"elseif", b"break")]
-"""These match whole words. Putting the lookbehind last makes the search many times faster."""
+"""Patterns for Lua's branching keywords, as whole words. Putting the lookbehind last makes the search many times
+faster."""
 _BRANCHES_MAX: Final = 8_000
-"""Lua takes quadratic time to compile a chain of these words."""
+"""The limit on `and`, `or`, `elseif` and `break` in a script. Lua takes quadratic time to compile a chain of them."""
 _COMMENT_OR_STRING: Final = re.compile(
     rb"""--\[(=*+)\[.*?\]\1\]|--[^\r\n]*+|\[(=*+)\[.*?\]\2\]|"(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""", re.DOTALL
 )
 _VARARG_FUNCTION: Final = re.compile(rb"function\b(?<!\wfunction)([^(]*+)\(([^.)]*+)\.")
 """Captures a vararg function's name, and its parameters before the `...`."""
 _NAMED_PARAMETERS_MAX: Final = 3
-"""Lua's stack has spare slots for this many missing arguments."""
+"""The most named parameters that a vararg function can safely have. Lua's stack has that many spare slots."""
 _REWRITTEN_BYTES_MAX: Final = 256 * KIB
 _BLOCK_OR_VARARG: Final = re.compile(rb"\bfunction\b([^(]*+)\(([^)]*+)\)|\b(?:do|if|end)\b|\.\.\.")
 _SELECT: Final = b"select_of_the_sandbox"

@@ -35,7 +35,7 @@ async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
             found = server.topology.own_id()
         case [b"GET-MASTER-ADDR-BY-NAME", name]:
             if name != sentinel.name.encode() or sentinel.master is None or sentinel.is_down:
-                return replies.null_array(call.resp3)  # After this error, the client asks its next Sentinel.
+                return replies.null_array(call.resp3)  # A null reply makes the client ask its next Sentinel.
             found = list(map(str, split_address(sentinel.master.client_address)))
         case [b"MASTER" | b"SENTINELS" | b"REPLICAS" | b"SLAVES" | b"CKQUORUM", name] if name != sentinel.name.encode():
             raise CallerError(f"No such master with that name. Use '{sentinel.name}', or set sentinel_name")

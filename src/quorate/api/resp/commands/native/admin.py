@@ -46,8 +46,8 @@ def kv_staleness(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RING [version] returns the ring as JSON, or null if the client's version is current.
 
-    It adds the default n, which clients cannot derive from the members, and with several regions all default
-    properties.
+    The reply includes the default n, which clients cannot derive from the members. With several regions or a default
+    placement, it also includes all default bucket properties.
     """
     known = integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
@@ -66,9 +66,9 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.CLUSTER [UNORDERED] [TIMEOUT ms@clock] returns the cluster's id.
 
-    The Python clients send it on each new connection, to detect a wrong cluster and to show the node their clock.
-    UNORDERED turns off the ordering of commands on the same key, for clients that share a connection among independent
-    tasks.
+    The Python clients send it on each new connection, to detect a wrong cluster and to send the node their clock
+    reading. UNORDERED turns off the ordering of commands on the same key, for clients that share a connection among
+    independent tasks.
     """
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))

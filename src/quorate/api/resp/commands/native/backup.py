@@ -64,8 +64,9 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
 def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RESTORE BEGIN epoch [bucket] starts a restore, and RECORDS name record … sends its batches.
 
-    STAGED id and MERGE source replace RECORDS for a staged bucket epoch, and for buckets that may already hold keys.
-    HOLD milliseconds [bucket] makes this node refuse clients' writes for that long. ROWS and CHECK serve `bucket load`.
+    STAGED id works like RECORDS, but writes to a staged bucket epoch (new contents that clients cannot see yet). MERGE
+    source works like RECORDS, for buckets that may already hold keys. HOLD milliseconds [bucket] makes this node refuse
+    clients' writes for that long. ROWS and CHECK serve `bucket load`.
     """
     action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None
     if action == b"MERGE":

@@ -25,7 +25,7 @@ _STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"ROLLBACK", 3): "rollback",
     (b"PRUNE", 3): "prune",
 }
-"""The step that KV.SWAP takes, by its subcommand and number of arguments."""
+"""Maps the subcommand and argument count of a KV.SWAP to the step of the bucket swap that it requests."""
 _SIZES_OPTIONS: Final[dict[bytes, Convert]] = {
     b"BUCKET": bytes,
     b"CURSOR": cursor,

@@ -7,9 +7,9 @@
 A context is an opaque token for one key. A write with a context replaces the versions that its client has read, and a
 write without one replaces all. The empty context replaces none, so its value becomes a sibling.
 
-KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. `LIFETIMES`
-appends 1 to a row if the value uses the bucket's `ttl`, and else 0. It is an option because released clients expect an
-exact number of elements.
+KV.GET lists the oldest sibling first. Its times are Unix milliseconds, and `expires` is 0 for never. With `LIFETIMES`,
+each row has one more element: 1 if the value uses the bucket's `ttl`, and otherwise 0. It is an option because released
+clients expect an exact number of elements.
 
 In a `conflicts=none` bucket, `IF ABSENT`, `IF PRESENT` and `IF context` make a write conditional, and `CTX` means `IF
 context`. If the condition fails, the reply is that of KV.GET, so the client can retry without another read.
@@ -89,7 +89,7 @@ class PendingKvPut(PendingReply):
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:
-        # A typed put runs in a session, which publishes its keyspace events.
+        # A put of a collection runs in a session, which publishes the keyspace events itself.
         if self.connection.announces and not is_typed(self.request.content_type):
             announce_put(self, self.request, result)
         if not isinstance(result, PutResult):
@@ -230,7 +230,7 @@ def _write_request(
 
 
 def _may_stage(connection: RespConnection) -> bool:
-    """True if the user is an admin, who may access the staged epoch of a bucket. Otherwise reply with an error."""
+    """True if the user may use the option STAGED, which only admins may. Otherwise this also replies with an error."""
     account = connection.account
     if not account.everything:
         connection.server.logins.audit.denied(account.name, connection.address, "staged")

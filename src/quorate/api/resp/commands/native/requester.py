@@ -1,4 +1,5 @@
-"""The interface that relayable commands need from their sender, which is a connection or another member."""
+"""The interface through which a command replies if KV.RELAY can forward it. A client's connection implements it, and so
+does the stand-in for a relaying member."""
 
 from __future__ import annotations
 

@@ -31,7 +31,8 @@ def bound(text: bytes, high: bool) -> Id:
 def options(
     arguments: Sequence[bytes], flags: Sequence[bytes], valued: Sequence[bytes], problem: str = SYNTAX
 ) -> dict[bytes, bytes]:
-    """Parse options into a dict, with an empty value for each flag. In `problem`, `{}` stands for an unknown option."""
+    """Parse options into a dict, with an empty value for each flag. `problem` is the error message, in which `{}`
+    stands for the unknown option."""
     found, at = {}, 0
     while at < len(arguments):
         name = arguments[at].upper()
@@ -69,7 +70,8 @@ def entries_reply(entries: Sequence[tuple[Id, list[bytes] | None]], resp3: bool)
 
 
 async def long_entries_reply(call: Call, entries: list[Entry]) -> bytes:
-    """Encode entries in steps, so that other requests can run. A long list of `entries` is emptied."""
+    """Encode entries in steps, so that other requests can run. If `entries` is long, the list is emptied as it is
+    encoded."""
     return await long_replies.array(call, entries, lambda one: entry_reply(*one, call.resp3), step=ENTRIES_PER_STEP)
 
 
