@@ -54,5 +54,5 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
         return _CODES.get(self.message)
 
     def may_pass_within(self, left_ms: float) -> bool:
-        """True if replicas that are catching up have caused this failure, and there is time to try again."""
+        """True if this failure was caused by replicas that are catching up, and `left_ms` is enough to try again."""
         return self.kind == "unavailable" and self.retry_after_ms == CATCH_UP_PAUSE_MS < left_ms / 3

@@ -42,7 +42,7 @@ BUCKET_SUFFIX_BYTES: Final = 9
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
 _crc: Final = crc_hqx
 _BYTE: Final = [bytes([value]) for value in range(256)]
-"""A look-up in this table is faster than `int.to_bytes`."""
+"""Every one-byte string, by its value. A look-up in this table is faster than `int.to_bytes`."""
 _hash: Final = xxh3_64_intdigest
 """mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
 

@@ -25,7 +25,7 @@ BOUNDS_MS: Final[tuple[float, ...]] = tuple(
 """The exclusive upper bound of each bucket. One further bucket holds all larger latencies."""
 BUCKETS: Final = len(BOUNDS_MS) + 1
 WINDOW_MS: Final = 10_000.0
-"""The shortest period that recent quantiles cover."""
+"""The shortest period over which `RecentLatencies` computes its quantiles."""
 QUANTILES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 
 GET_RESULTS: Final = ("ok", "siblings", "not_found", "caller", "unavailable", "overloaded", "unknown")

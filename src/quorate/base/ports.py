@@ -51,7 +51,8 @@ class Scheduler(Protocol):
         """Run `callback` in the next iteration, after everything that is already due."""
 
     def call_last(self, callback: Callable[[], None]) -> None:
-        """Like `call_soon`, but `callback` may already run at the end of this iteration. It is used to flush output."""
+        """Like `call_soon`, but `callback` may run as early as the end of this iteration. It is used to flush
+        output."""
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancellable: ...
 
@@ -146,7 +147,8 @@ class Witness(IntEnum):
     AGREES = 0
     """The store is as the node's last process left it."""
     SILENT = 1
-    """Unknown: the machine has rebooted, or the store was moved, copied, or restored on another machine."""
+    """It is unknown whether the store is current: the machine has rebooted, or the store was moved, copied, or restored
+    on another machine."""
     DISAGREES = 2
     """The store is an older copy: the node has run with a later state of it."""
 

@@ -42,7 +42,7 @@ Small = Annotated[int, Meta(ge=0, le=2**16 - 1)]
 Amount = Annotated[int, Meta(ge=-(2**63), le=COUNT_MAX)] | Annotated[float, Meta(ge=-FLOAT_MAX, le=FLOAT_MAX)]
 """An increment or a total of a counter. It is never infinite or NaN."""
 WaitMs = Annotated[int, Meta(ge=0, le=REQUEST_TIMEOUT_MAX_MS)]
-"""The time that a request has left."""
+"""The milliseconds that remain until a request's deadline."""
 Number = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
 """A member's number."""
 Numbers = Annotated[list[Number], Meta(max_length=NUMBER_MAX)]

@@ -83,7 +83,7 @@ class Task:
             self._woken_ms = min(self._woken_ms, delay_ms)
 
     def hurry(self, delay_ms: float = 0) -> None:
-        """Like `wake`, but also move a step that is scheduled for later forward. A failing task keeps its backoff."""
+        """Like `wake`, but also bring forward a step that is scheduled for later. A failing task keeps its backoff."""
         if self._phase == "idle":
             self._schedule(delay_ms)
         elif self._phase != "scheduled":

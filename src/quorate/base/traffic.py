@@ -14,11 +14,13 @@ SAMPLES_WANTED: Final = 500
 SAMPLES_CERTAIN: Final = 3
 """A key with fewer samples is not reported as hot, unless every request was sampled."""
 PERIODS: Final = 12
+"""How many past measuring periods the report of hot keys covers."""
 KEYS_KEPT: Final = 64
 """How many of a period's hottest keys are kept."""
 KEYS_MAX: Final = 8_192
 """The most distinct keys that are counted in one period."""
 GROWN_MAX: Final = 512
+"""The limit on `Traffic.grown` for small writes. Large writes may fill it to twice this size."""
 LARGE_PUT_BYTES: Final = 16_384
 
 

@@ -76,7 +76,7 @@ def migrate_ledger(engine: Engine) -> None:
 
 
 def migrated_ledger(state: LedgerState) -> LedgerState:
-    """`state` with its ring and its vote migrated. Raises `PeerError`."""
+    """Return the Paxos `state` with its ring and its vote migrated to `MIGRATING_LEVEL`. Raises `PeerError`."""
     return with_rings(state, migrated_ring)
 
 
@@ -99,7 +99,8 @@ def _must_bootstrap_again(value: RingValue) -> bool:
 
 
 def misread_buckets(value: RingValue) -> list[bytes]:
-    """The buckets that, after a migration, would be read in other regions than those that acknowledged their writes."""
+    """Return the buckets that a migration would break: their reads would go to other regions than those that
+    acknowledged their writes."""
     metadata = _metadata(value)
     plan = metadata.ring.transition
     if metadata.level != FIRST_LEVEL or plan is None:

@@ -42,7 +42,7 @@ class Delivery:
         self.skipped_start = bool(after)
         """True if this pass began in the middle of the hints, after the one at which the previous pass failed."""
         self.after = after
-        """The stored key of the last hint that was read."""
+        """The key of the last hint that this pass has read from the store. The pass continues after it."""
         self.in_flight = self.bytes_in_flight = self.delivered = 0
         self.is_scheduled = self.failed = self.finished_reading = False
 
@@ -137,7 +137,7 @@ class Handoff:
             raise
 
     def _send_more(self, delivery: Delivery) -> None:
-        """Send one slice of hints, if the limits on hints in flight and the budget for background work allow it."""
+        """Send up to `SLICE_HINTS` hints, if the limits on hints in flight and on background work allow it."""
         has_room = delivery.in_flight + SLICE_HINTS <= HINTS_IN_FLIGHT_MAX
         has_more = not (delivery.failed or delivery.finished_reading)
         if not (has_more and has_room and delivery.bytes_in_flight < HINTS_BYTES_IN_FLIGHT_MAX):

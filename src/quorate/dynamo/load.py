@@ -21,10 +21,11 @@ RETRY_FRACTION: Final = 0.05
 """Hedges (second reads sent when a replica is slow) and retries each add at most 5% to the requests."""
 
 ROUNDS: Final = 2
-"""The most consecutive round trips that an ordinary request needs."""
+"""The most round trips between nodes that an ordinary request makes, one after the other."""
 OBSERVED_UNDER_LOAD: Final = 8
 REQUESTS_PER_TICK: Final = 100
-"""Above this many requests per `Load.tick`, the node measures the latency of only one in `OBSERVED_UNDER_LOAD`."""
+"""If more requests than this arrive between two calls of `Load.tick`, the node is busy. It then measures the latency of
+only one request in `OBSERVED_UNDER_LOAD`."""
 
 
 class Load:
@@ -50,7 +51,7 @@ class Load:
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
-        """Count a request, and return its weight in the latency sample: 0 if it is not sampled."""
+        """Count a request. If its latency is to be measured, return how many requests it stands for; otherwise 0."""
         self.requests_made += 1
         every = self.observed_every
         if every > 1 and self.requests_made % every:

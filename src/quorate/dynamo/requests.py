@@ -1,4 +1,4 @@
-"""Gets and puts, and their results."""
+"""The data types of get and put requests, and of their results."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class GetRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     r: Small = 0
     """The number of replicas that must answer. 0 selects the bucket's `r`."""
     timeout_ms: WaitMs = 0
-    """0 selects the node's default time limit."""
+    """The time limit of the get. 0 selects the node's default."""
 
 
 class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -46,7 +46,7 @@ class PlainPutRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     w: Small = 0
     """The number of nodes that must acknowledge the put. 0 selects the bucket's `w`."""
     ttl_ms: Annotated[int, Meta(ge=-1, le=1000 * TTL_S_MAX)] = -1
-    """-1 selects the bucket's TTL, and 0 means that the value never expires."""
+    """The value's time to live. -1 selects the bucket's TTL, and 0 means that the value never expires."""
     operation: Hash = 0
     """A random id by which nodes recognise the client's retries of this put, or 0."""
     timeout_ms: WaitMs = 0
@@ -72,7 +72,8 @@ class Collection(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For a large collection stored in pages: how much to subtract from counters that were reset
     (`values.crdt.sums`)."""
     fields_expired_ms: Count = 0
-    """The time of the read, if the stored hash had expired fields then (`values.expiry.fields`). Otherwise 0."""
+    """If the read found expired fields in the stored hash, the time of the read (`values.expiry.fields`). Otherwise
+    0."""
 
     @property
     def is_paged(self) -> bool:

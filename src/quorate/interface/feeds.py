@@ -25,7 +25,8 @@ NOW: Final = "now"
 POLL_MS: Final = 100
 """A reader that has caught up pauses for this long, so that it reads frequent writes in batches."""
 WAIT_MS_MAX: Final = 5_000
-"""An idle reader asks again after this long. That keeps its cursor from expiring, and makes up for a lost wake-up."""
+"""A reader that waits for changes asks again after this long. That keeps its cursor from expiring, and limits the delay
+if a notification is lost."""
 NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on`"
 START_AGAIN: Final = "Discard what you have built from the feed, and start again without a cursor"
 REMEMBERED_KEYS_MAX: Final = 20_000
@@ -33,7 +34,7 @@ _CHECK_BYTES: Final = 8
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """A reader's position in one member's list."""
+    """A reader's position in one member's list of changed keys."""
 
     run: Hash = 0
     """Changes each time the member starts. It is needed because entry numbers may be reused after a crash."""
@@ -60,8 +61,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     positions: Positions
     """The position in each member's list. A member that is missing here is read from the beginning."""
     ahead: Positions = {}
-    """The positions reached by pages for which too few replicas answered. Such pages may skip keys, so the next
-    complete page resumes at `positions`."""
+    """How far the reader has got with partial results, for which too few replicas answered. Those may skip keys, so the
+    next complete result resumes at `positions`."""
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
@@ -75,7 +76,7 @@ class FeedRequest(msgspec.Struct, frozen=True):
 
 
 class FeedList(NamedTuple):
-    """The entries that one member has returned from its list."""
+    """The entries that one member has returned from its list of changed keys."""
 
     entries: Sequence[FeedEntry]
     end: Position

@@ -45,7 +45,8 @@ class EntriesRequest(msgspec.Struct, frozen=True):
     """If set, all wanted keys are in this hash slot. Only its replicas are asked, and all of them must answer."""
     timeout_ms: int = 0
     age_ms: int = 0
-    """The time since the first request for this page. Replicas also list the entries removed in that time."""
+    """The time since the first request for this page of results. Replicas also list the entries removed in that
+    time."""
     members: Sequence[int] = ()
     """The members that have answered all earlier requests for this page. Only their answers count. Empty means all."""
     partial: bool = False

@@ -1,4 +1,4 @@
-"""Decides which records of a backup may be merged with what the cluster holds.
+"""Decides which records of a backup may be merged with the cluster's current records.
 
 A merge keeps any version that the other record's vector clock does not cover, because it looks like a write that the
 other side missed. That is wrong for a key that had `conflicts=none`, in the backup or in the cluster, whatever its

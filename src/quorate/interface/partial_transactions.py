@@ -46,7 +46,7 @@ class Survey(NamedTuple):
 
 
 class AffectedBuckets(NamedTuple):
-    """The buckets that are affected because members have lost their disks."""
+    """The buckets that may hold half-applied transactions, because members have lost their disks."""
 
     buckets: list[bytes]
     spreads: bool
@@ -67,10 +67,10 @@ class LostDisks(NamedTuple):
     emptied: Mapping[int, int] = {}
     """Maps each member that lost its disk to a ring version at which the disk was already lost."""
     version: int = 0
-    """The latest ring version whose disk losses `exposure` examines. Each loss is combined with all later losses."""
+    """`exposure` examines the disk losses up to this ring version. It judges each together with all later losses."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
-    """The members that did not answer, so their traces are missing from `notes`."""
+    """The members that did not answer, so that `notes` does not show in which buckets they have seen transactions."""
 
     def exposure(self, metadata: ClusterMetadata) -> AffectedBuckets:
         """Find the buckets that may hold half a transaction. A bucket that was replaced after a loss is unaffected."""
@@ -217,7 +217,8 @@ def _affected_buckets(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
 
 
 def _affected_among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
-    """Return the affected buckets, given each bucket's `traces`, if the buckets in `exposed` have lost writes."""
+    """Return the buckets that may hold half a transaction if those in `exposed` have lost writes. `traces` shows which
+    kinds of transaction each bucket has had."""
     table = metadata.buckets
     if not any(table.properties(name).serialised for name in exposed):
         return []

@@ -36,6 +36,7 @@ T = TypeVar("T")
 ENTRIES_MAX: Final = 20_000
 """The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
 FREED_TOGETHER_MAX: Final = 128
+"""The most empty buckets whose entries are removed in one ring change."""
 NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 _WILDCARD_SUFFIX: Final = b"*:"
 """Ends the name of a wildcard. The colon keeps it distinct from bucket names, which may contain `*` but no colon."""
@@ -107,8 +108,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     closed_at: Count | UnsetType = UNSET
     """The ring version that added the buckets to `closed`."""
     freed: Count | UnsetType = UNSET
-    """The value of `closed_at` when entries were last removed. Any epoch up to this id is dropped, unless its bucket's
-    entry still lists it."""
+    """The value that `closed_at` had when entries were last removed. An epoch whose id is at most this version counts
+    as dropped, unless its bucket's entry still lists it."""
     prefix_lengths: Annotated[list[Count], Meta(max_length=BUCKET_NAME_BYTES_MAX)] | UnsetType = UNSET
     """The lengths of the wildcards' prefixes, longest first, so that a request need not search `buckets` for wildcards.
     Unset if there are none."""
@@ -168,7 +169,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return self._with(entries.pop(ALL_BUCKETS, self.shared), entries, version)
 
     def with_staged(self, name: bytes, version: int) -> BucketEpochs:
-        """Stage an empty epoch with the id `version`, in place of any that was staged before."""
+        """Give the bucket an empty staged epoch for a load to fill, with the id `version`. It replaces any earlier
+        one."""
         return self._each(name, version, lambda entry: replace(entry, staged=version))
 
     def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:

@@ -154,7 +154,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         return found
 
     def read_table(self) -> BucketTable:
-        """Return the bucket properties that reads use now. A plan's new quorums apply only from the stage READ_NEW."""
+        """Return the bucket properties that reads use now. While a plan changes quorums, reads keep the old ones until
+        the stage READ_NEW."""
         transition = self.ring.transition
         if self.former is None or transition is None or not transition.reads_before:
             return self.buckets
@@ -182,7 +183,7 @@ def quorums(metadata: ClusterMetadata) -> list[Quorum]:
 
 
 def voters(ring: StagedRing) -> tuple[int, ...]:
-    """Return the members that vote on the successor of `ring`: those that serve reads and are not declared lost.
+    """Return the members that vote on the next ring after `ring`: those that serve reads and are not declared lost.
 
     A joining node has no vote until it serves reads. So if it fails earlier, the others can still abort the join.
     """
@@ -227,7 +228,7 @@ def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
 
 
 class ProposalOutcome(Enum):
-    """The outcome of a proposal, as far as the newest ring shows it."""
+    """What has become of a proposed ring, as far as the newest decided ring shows."""
 
     OPEN = auto()
     """The proposal may still be decided."""

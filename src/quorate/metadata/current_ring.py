@@ -47,6 +47,7 @@ PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
 HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
+"""How long a single-host node that may have been restored from a backup waits for other members before it serves."""
 ASK_INTERVAL_MS: Final = 100.0
 """The minimum time between two requests to the same member for its ring."""
 
@@ -83,7 +84,7 @@ class CurrentRing(LocalRing):
         meets_others: Callable[[], bool],
         on_failure: Callable[[StorageError], None],
     ) -> None:
-        """Open the ledger. Raises `StorageError` or `StartupError`.
+        """Load the stored ring and Paxos votes. Raises `StorageError` or `StartupError`.
 
         `founding` is the ring from the cluster file; a newer one in the store takes precedence. `newborn` means that
         this member's identity was just created, so it cannot have voted. `new_cluster` means that no member has served
@@ -97,7 +98,7 @@ class CurrentRing(LocalRing):
         self.on_connection: Callable[[int], None] = lambda member: None
         """Called with each member that connects, before its first message."""
         self.on_message: Callable[[int, PeerMessage, float], None] = lambda member, message, age_ms: None
-        """Handles a parked request once the newer ring has arrived."""
+        """Called with each request that was queued for a newer ring, once that ring has arrived."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
         """Called with a decided ring that conflicts with the history of this node's ring (`node.admin.forks`)."""
         self.on_forgotten: list[Callable[[], None]] = []
@@ -124,7 +125,7 @@ class CurrentRing(LocalRing):
         self._sent_versions: dict[int, int] = {}
         """For each member, the ring version last sent to it over the current connection."""
         self.failed = False
-        """True after a write to the ledger failed. The node then neither votes nor adopts rings until it restarts."""
+        """True once storing a ring or vote has failed. Until a restart, the node neither votes nor adopts rings."""
 
     def start(self) -> None:
         """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
@@ -175,7 +176,8 @@ class CurrentRing(LocalRing):
     def make_durable(
         self, held: HeldReply[T], then: Callable[[T], None], failed: Callable[[], None] = lambda: None
     ) -> None:
-        """Sync the ledger, switch to the newest durable ring, and then call `then` with the Paxos reply in `held`.
+        """Sync the Paxos state (the *ledger*), switch to the newest durable ring, and call `then` with the reply in
+        `held`.
 
         The sync is skipped if the state behind the reply is durable already. Calls `failed` instead of `then` if this
         or an earlier write to the ledger has failed.
@@ -205,7 +207,7 @@ class CurrentRing(LocalRing):
             synced(error)
 
     def _open_ledger(self, founding: RingValue, newborn: bool, new_cluster: bool) -> tuple[LedgerState, bool]:
-        """Load or create the ledger. Also returns whether the store may have been restored from a backup."""
+        """Load or create the Paxos state. Also returns whether the store may have been restored from a backup."""
         saved, witness = self._load(), self._ports.engine.report.witness
         is_suspected = saved is not None and witness != Witness.AGREES
         if saved is None:
@@ -251,7 +253,7 @@ class CurrentRing(LocalRing):
         if view.is_member and leaves_out(metadata.past, ring, before):
             self.on_fork(before)
 
-    # --- learning and telling ---
+    # --- receiving and sending rings ---
 
     def learn(self, ring: RingValue) -> None:
         """Adopt `ring`, which a peer reports as decided, if it is newer. Raises `PeerError` if it is invalid."""
@@ -305,7 +307,8 @@ class CurrentRing(LocalRing):
     # --- fencing ---
 
     def admits(self, member: int, message: VersionedRequest, age_ms: float) -> bool | None:
-        """Handle a request with another ring version: reject an older one (False), or park a newer one (None)."""
+        """Handle a request whose ring version differs from this node's. Returns False to reject an older version. A
+        request with a newer version is queued until that ring arrives, and None is returned."""
         if message.ring_version < self.view.version:
             self._ports.count("requests_of_an_older_ring")
             self.send_ring(member)

@@ -21,7 +21,7 @@ from quorate.net.messages import PeerMessage
 
 
 class StandingReply(PeerMessage, frozen=True, tag=43):
-    """The sender's progress in the current plan.
+    """The sender's progress in the running ring change (a *plan*).
 
     `confirmed` is the newest ring that the sender has stored. `bootstrapped` is the first ring of the last plan for
     which it has finished copying data, or (0, 0). Both are given as (number of forced changes, ring version). `id` is 0
@@ -34,7 +34,7 @@ class StandingReply(PeerMessage, frozen=True, tag=43):
 
 
 class StandingAsk(PeerMessage, frozen=True, tag=42):
-    """Asks a member for its progress in the current plan."""
+    """Asks a member for its progress in the running ring change."""
 
     id: Count
 

@@ -153,7 +153,8 @@ class NodeView(ClusterView):
             self.conflicts_version, self._serialised = self.version, now
 
     def bucket(self, bucket: bytes) -> BucketView:
-        """Return a bucket's view. The name may have the suffix that storage adds after a deletion or replacement."""
+        """Return a bucket's view. `bucket` may end in an epoch, as it does in storage keys
+        (`metadata.bucket_epochs`)."""
         view = self._views.get(bucket_name(bucket) if self.has_bucket_epochs else bucket)
         return self._default_view if view is None else view
 

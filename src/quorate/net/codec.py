@@ -1,4 +1,4 @@
-"""Encodes and decodes the body of a frame: a msgpack list of messages. An empty list is a ping.
+"""Encodes and decodes the body of a frame, which is a msgpack list of messages. An empty list is a ping.
 
 msgspec checks every type and range while it decodes. It allocates memory only for the elements that are present, so a
 peer cannot exhaust memory by declaring a huge list.

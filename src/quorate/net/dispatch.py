@@ -30,7 +30,7 @@ class Dispatch:
         self._checks: dict[type, Check] = {}
         self._handlers: dict[type, Handler] = {}
         self._screened: dict[type, Handler] = {}
-        """The original handlers of the message types that `screen` has wrapped."""
+        """The original handlers of the message types that `screen` is currently filtering."""
         self.newcomers: dict[int, bool] = {}
         """The connected peers that joined the cluster in a ring that this node has not received yet."""
         self.refuses_newcomer: Callable[[int, Any, float], bool] = lambda member, message, age_ms: False

@@ -80,7 +80,7 @@ class RefusalCode(StrEnum):
 
 
 _PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
-"""The refusals that make a node stop, and therefore carry an HMAC."""
+"""The refusals that make the refused node shut down. They carry an HMAC, so that they cannot be forged."""
 
 
 class Credentials(NamedTuple):
@@ -154,7 +154,7 @@ _decode: Final = msgspec.msgpack.Decoder(Hello | Proof | Welcome | Refusal).deco
 
 
 class HandshakeRefused(PeerError):
-    """The handshake has failed, and the connection must close.
+    """Raised when the handshake has failed, and the connection must close.
 
     `code` is a `RefusalCode`, or any text if the peer sent it. `number` is the member that the peer claims to be, if it
     said so. `answer` is the frame body to send before closing, or None if the peer refused. `proven` is true if the

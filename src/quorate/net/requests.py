@@ -19,10 +19,11 @@ from quorate.base.ports import Clock, Rng, Scheduler
 
 TICK_MS: Final = 10.0
 STALL_TICKS: Final = 15
-"""If the timer skips more ticks than this, the node has stalled."""
+"""If the timer fires more than this many ticks late, the node counts as having stalled."""
 AGED_TICKS: Final = 2
 """`RequestTable.aged_operations` yields the operations that have been open for this many ticks. Most finish sooner."""
 BLOCK_MASK: Final = 127
+"""The low bits in which the request ids of one `IdBlock` differ."""
 
 
 class Operation(Protocol):
@@ -90,7 +91,7 @@ class RequestTable:
         return number
 
     def add(self, operation: Operation) -> int:
-        """Like `open`, but the caller sets the timer."""
+        """Add `operation`, and return its request id. Unlike `open`, this sets no timer."""
         self._next_id = number = self._next_id + 1
         self.pending[number] = operation
         return number

@@ -40,7 +40,7 @@ class Arrivals:
         """For a storage key and a put's dot, the key's clock before that put arrived."""
         self._older_clocks: dict[tuple[bytes, int, int], VersionVector] = {}
         self.raced: OrderedDict[bytes, None] = OrderedDict()
-        """The keys on which a put has raced with other writes, which it may still overwrite
+        """The keys on which a put ran concurrently with other writes, and may still overwrite them
         (`node.available.merging.open_puts`)."""
         self.may_lack_writes: Callable[[bytes], bool] = lambda key: False
         """Returns True while this node is still copying the key from other replicas. No clock is remembered then,

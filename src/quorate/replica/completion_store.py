@@ -1,4 +1,4 @@
-"""Stores a replica's *completion records* on disk: which data recent pops have returned (`values.crdt.takes`)."""
+"""Stores a replica's *completion records*, which list the data that recent pops have returned (`values.crdt.takes`)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ class _Row(NamedTuple):
 
 
 class CompletionStore:
-    """Holds the recent completion records. They exist only in the minutes after a failure or membership change."""
+    """Holds the completion records, which list what recent pops have returned. They exist only in the minutes after a
+    failure or membership change."""
 
     def __init__(self, ports: Ports, commits: CommitQueue) -> None:
         self._ports = ports

@@ -1,6 +1,6 @@
 """Caches decoded collections, so that a command on one member need not decode all the others.
 
-Decoding takes a third of a microsecond for each element, which dominates a command from a few dozen elements on.
+Decoding takes a third of a microsecond for each element. With a few dozen elements, that is most of a command's time.
 Smaller records are cheaper to decode than to cache, unless they refer to a tree of pages.
 
 The cache has a young and an old half. A hit moves a key to the young half, and evictions come from the old one.

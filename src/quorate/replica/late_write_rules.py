@@ -40,16 +40,17 @@ from quorate.values.pages.page_set import PageSet
 CONTACT_MS: Final = 700
 """When another member answers a request, the sender is *in contact* until this long after it sent the request."""
 REPLY_DELAY_MS: Final = 800
-"""How long a command that deletes or replaces a bucket delays its reply if a member is away. This exceeds `CONTACT_MS`,
-so the absent member's contact has run out by the reply."""
+"""How long a command that deletes or replaces a bucket delays its reply if a member is unreachable. This exceeds
+`CONTACT_MS`, so by then that member treats itself as cut off, and records its writes."""
 SPAN_MS: Final = 200
+"""How long one `LoneSpan` lasts. A later write begins a new one."""
 SPANS_MAX: Final = 64
 _DRIFT: Final = 0.001
 """The largest assumed difference between the rates of two clocks."""
 
 
 class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
-    """A period in which this member accepted writes without contact to any other member of its region."""
+    """A period in which this member accepted writes while it could reach no other member of its region."""
 
     first_actor: int
     first_time: int

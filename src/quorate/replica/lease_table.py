@@ -74,7 +74,8 @@ class Grant:
         self.since_ms = since_ms
         self.until = until
         self.is_target = False
-        """True for a lease on the target of a RENAME or similar. After it expires, only a `MOVE` lease revokes it."""
+        """True for a lease on the destination key of RENAME or a similar command. Once it has expired, it is revoked
+        only when another `MOVE` lease is granted."""
         self.is_granted = False
         self.ends_ms = 0.0
 
@@ -130,16 +131,16 @@ class LeaseTable:
         return grant.is_granted
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
-        """True if an earlier lease on the key may have left a pop or GETDEL in doubt. If `granted` is a `WRITE` or
-        `MOVE` lease, any other `WRITE` lease that was granted and has not been ended is assumed to have done so."""
+        """True if a pop or GETDEL under an earlier lease on the key may have an unknown outcome. If `granted` is a
+        `WRITE` or `MOVE` lease, that is assumed of any other `WRITE` lease that was granted and has not ended."""
         if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
             return True
         writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
     def suspect_all(self, since_ms: float) -> None:
-        """Assume that any key may have a pop or GETDEL in doubt, because this node does not know how the leases before
-        `since_ms` ended."""
+        """Assume that any key may have a pop or GETDEL of unknown outcome, because this node does not know how the
+        leases before `since_ms` ended."""
         self._all_in_doubt_ms = max(self._all_in_doubt_ms, since_ms + COMPLETIONS_KEPT_MS)
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:

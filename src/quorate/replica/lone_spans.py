@@ -1,4 +1,5 @@
-"""Records *spans*: the periods in which this node accepted *lone writes*, made without contact to another member.
+"""Records *spans*: the periods in which this node accepted *lone writes*, that is, writes while it could reach no other
+member.
 
 Other members may have replaced the bucket meanwhile. The lone writes must then be copied into the replacement
 (`late_write_rules`). A span reaches the disk no later than its first write, so a crash cannot keep a write and lose its
@@ -25,7 +26,8 @@ keys that it writes."""
 
 
 class LoneSpans:
-    """Keeps the spans in memory and on disk, until their writes have been copied out of any replaced bucket."""
+    """Records the periods (*spans*) in which this node accepted writes while cut off from its peers. They are kept in
+    memory and on disk until those writes have been copied out of any replaced bucket."""
 
     def __init__(self, ports: Ports, view: NodeView, storage: Storage) -> None:
         self._clock = ports.clock
@@ -47,8 +49,8 @@ class LoneSpans:
         return self.exist and self._view.is_retired(key)
 
     def record_write(self) -> None:
-        """Call this before each lone write. It begins a new span unless one is open. Raises `Overloaded` if no new
-        actor id is available."""
+        """Call this before each write made while no peer is reachable. It begins a new span unless one is open. Raises
+        `Overloaded` if no new actor id is available."""
         now_ms, wall_ms = self._clock.monotonic_ms(), self._clock.wall_ms()
         if now_ms < self._open_until_ms:
             return
@@ -70,7 +72,7 @@ class LoneSpans:
         """Return all spans, so that their writes can be copied. They stay on disk until `forget_taken`."""
         self._storage.first_actor = 0
         self.end_span()
-        # An earlier attempt to copy has failed. Join its last span with the new ones, so that the list stays short.
+        # If an earlier attempt to copy has failed, join its last span with the new ones, so that the list stays short.
         if self._spans_being_copied and self._spans:
             self._spans = [joined([self._spans_being_copied.pop(), *self._spans])]
         self._spans_being_copied, self._spans = self._spans_being_copied + self._spans, []

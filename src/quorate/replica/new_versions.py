@@ -103,8 +103,8 @@ _TAKEN: Final = "another client has removed or changed its value in the meantime
 
 
 class Redo:
-    """A put that must be written again in its second round. It removes only the elements that the clock in `keeps`
-    covers, or all elements if `keeps` is None."""
+    """A put that must be written again to replace the conflicting versions that replicas have reported. It removes only
+    the elements that the clock in `keeps` covers, or all elements if `keeps` is None."""
 
     def __init__(self, own: Sibling, seen: Context, keeps: VersionVector | None) -> None:
         self.own = own
@@ -209,8 +209,8 @@ def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
 
 
 def _as_later_round(made: Coordinated) -> Coordinated:
-    """Mark the new sibling in `made` as a second round, by adding 1 to its counter. Each put reserves spare counters
-    for this (`version_vectors.BLOCK`)."""
+    """Mark the new sibling in `made` as a repetition of its put, by adding 1 to its counter. Each put reserves spare
+    counters for this (`version_vectors.BLOCK`)."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -397,7 +397,7 @@ class NodeVersions(NewVersions):
     def second_round(
         self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
     ) -> Coordinated | Redo:
-        """Build the second round of the put that sent `body`. `told` covers the versions that replicas reported.
+        """Repeat the put that sent `body`, to replace the conflicting versions that replicas reported in `told`.
 
         Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
         """
@@ -485,7 +485,8 @@ class NodeVersions(NewVersions):
         size_bytes: int = -1,
         early_time: int = 0,
     ) -> tuple[RecordWrite, int]:
-        """Begin one write that applies `requests` to the record that was `found`. Also returns the record's marker.
+        """Begin one write that applies `requests` to the collection or counter that was `found`. Also returns the
+        record's marker.
 
         `paging` is the key's `PageSet` and the fanout of its trees. `size_bytes` is the size of the stored record (-1:
         unknown). For `early_time`, see `time_of_event`. Raises `Overloaded` if no new actor is available, and

@@ -184,8 +184,8 @@ class SavedTrees:
         return {n: forest.leaves(partition) for n, forest in forests if not forest.empty(partition)}
 
     def _end_row(self) -> int:
-        """Close the journal's current row, so that a replay does not repeat the queued writes, which the trees already
-        include. Returns the next row's number."""
+        """End the journal's current row, and return the number of the next. The trees already include the queued
+        writes, so a replay from that next row must not repeat them."""
         if row := self._journal.take_row():
             self._commits.put_meta(row[1], row[2])
         return self._journal.number

@@ -1,4 +1,5 @@
-"""The local storage of a full node: the paper's stores (`dynamo.store.storage`), and those of all other features."""
+"""The server's local storage. It extends the records, trees and hints of `dynamo.store.storage` with the stores of all
+other features."""
 
 from __future__ import annotations
 

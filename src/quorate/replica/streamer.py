@@ -1,4 +1,4 @@
-"""The range streamer, with which background jobs scan a node's store and send records to other replicas.
+"""Lets background jobs scan a node's store in chunks, and send records to other replicas.
 
 A background *job*, such as tombstone removal, uses up to four steps. A *copy* is a local record or hint.
 
@@ -141,8 +141,8 @@ class RangeStreamer:
         return _Scan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
     def read_keys(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
-        """Read the records of `keys`, bypassing the cache. Set `writes` if the caller will change them. The caller
-        limits the rate."""
+        """Read the records of `keys`, bypassing the cache. Set `writes` if the caller will change them. This scan is
+        not throttled, so the caller must limit its rate."""
         warm = self._storage.cold_reads.records(keys, writes)
         return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0), warm)
 

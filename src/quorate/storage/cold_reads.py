@@ -26,10 +26,12 @@ Find = Callable[[], list[Row]]
 others."""
 
 _ROUNDS_MAX: Final = 16
+"""How many times in a row one piece of work may find further rows to read, before it runs anyway."""
 _ROWS_IN_FLIGHT: Final = READ_THREADS_MAX // 2
 """The most concurrent reads for one piece of work, so that a large request cannot occupy all reader threads."""
 WARM_REQUESTS: Final = 50_000
-"""After this many consecutive requests without a disk read, stop checking for cold rows until reads are slow again."""
+"""After this many consecutive requests without a disk read, stop checking for uncached rows until reads are slow
+again."""
 
 
 class _Parked:
@@ -54,7 +56,8 @@ class ColdReads:
         self._reads = ports.engine.reads
         self._cache = cache
         self.is_on = False
-        """True while the disk is slow, or requests are parked. Otherwise callers can skip all checks."""
+        """True while the disk is slow, or requests are waiting for it. Otherwise callers need not check for uncached
+        rows."""
         self.on_switch: Callable[[], None] = lambda: None
         """Called when `is_on` has changed."""
         self.write_rows: list[Callable[[bytes], list[Row]]] = []
@@ -62,7 +65,7 @@ class ColdReads:
         self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
         """A hook that returns the uncached rows to which a key's record refers. The record itself must be cached."""
         self.requests: dict[_Parked, float] = {}
-        """The parked requests with their deadlines, oldest first."""
+        """The requests that are waiting for the disk, with their deadlines, oldest first."""
         self._size_bytes = 0
         self._lanes: dict[object, deque[_Parked]] = {}
         self._readers: dict[Row, list[_Parked]] = {}
@@ -180,7 +183,8 @@ class ColdReads:
                 self._ports.scheduler.call_soon(partial(self._advance, work))
 
     def _advance(self, work: _Parked) -> None:
-        """Read the next rows that `work` needs. If there are none, resume it, unless earlier work shares a lane."""
+        """Read the next rows that `work` needs. If there are none, resume it, unless earlier work on one of its keys is
+        still waiting."""
         if work.has_ended or work.reading or self._ports.tasks.stopped:
             return
         if work.rounds < _ROUNDS_MAX:
@@ -203,7 +207,7 @@ class ColdReads:
         work.resume(may_run)
 
     def _drain(self, lane: object) -> None:
-        """Resume all work in `lane` that is ready.
+        """Resume all ready work in the queue of `lane`, which is usually a key.
 
         Resuming only one request in each iteration of the event loop would never clear the queue of a busy key.
         """

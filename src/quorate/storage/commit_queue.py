@@ -28,7 +28,7 @@ _DATA: Final = Space.DATA
 _SYNCS_ASKED_MAX: Final = 64
 """The most fsync requests in flight. Later writes wait, and then share one request."""
 _NOT_QUEUED: Final = b""
-"""The result of looking up a key that is not in the queue. None cannot serve, because it means a queued delete."""
+"""The result of looking up a key that is not in the queue. It cannot be None, which means a queued delete."""
 
 
 def no_waiter(argument: object, durable: bool) -> None:

@@ -21,7 +21,7 @@ def sealed(document: bytes, key: bytes = b"") -> bytes:
 
 
 def opened(stored: bytes, key: bytes = b"") -> bytes | None:
-    """The document in `stored`, or None if its checksum does not match."""
+    """Verify and strip the checksum that `sealed` has added. Returns the document, or None if it is damaged."""
     document = stored[_CHECK_BYTES:]
     return document if sealed(document, key) == stored else None
 

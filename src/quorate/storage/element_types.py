@@ -37,7 +37,8 @@ class Sum(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
 
 
 class ObservedReset(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """How much of one shard (`Sum`) a delete or overwrite has seen."""
+    """The part of one counter shard (`Sum`) that a delete or overwrite has seen, and that readers therefore
+    subtract."""
 
     name: ElementName
     actor: _Actor
@@ -87,9 +88,10 @@ class Paged(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
 
 
 CHECKPOINTS_MAX: Final = 16
-"""The most checkpoints of one shard. It has several only if TTLs were set while the shard's node was unreachable."""
+"""The most `Checkpoint`s of one counter shard. It has several only if TTLs were set while the node that writes the
+shard was unreachable."""
 Checkpoint = tuple[_Counter, Count, Amount]
-"""(`counter`, HLC time, total) of a shard as of the last increment that was seen when a TTL was set."""
+"""The state of a counter shard when a TTL was set: the `counter` and HLC time of its last increment, and its total."""
 
 
 class SumWithReset(Sum, frozen=True, tag=5):

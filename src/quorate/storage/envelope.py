@@ -39,7 +39,8 @@ def digest_of(key: bytes, body: bytes) -> int:
 
 
 def pack(digest: int, local_actor: int, body: bytes) -> bytes:
-    """Prepend the header to `body`. `digest` comes from `digest_of`, and `local_actor` is the marker, or 0 for none."""
+    """Prepend the header to `body`. `digest` comes from `digest_of`. `local_actor` is the oldest actor id that this
+    node may reuse for the key (the *marker*), or 0 for none."""
     marker = _NO_MARKER
     if local_actor:
         marker = local_actor.to_bytes(8, "big")

@@ -14,6 +14,7 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Engine, Space
 
 _PAUSE_PER_WAIT: Final = 3
+"""After a slice, a background scan pauses for this many times as long as it has waited for the disk."""
 _PAUSE_MS_MAX: Final = 100.0
 _QUEUE_PAUSE_MS: Final = 1.0
 
@@ -30,7 +31,8 @@ class Slice:
         self._first_row_ms = -1.0
 
     def is_over(self) -> bool:
-        """True if the scan should let other work run. Read some rows first, as one seek can use up the slice."""
+        """True if the scan should let other work run. Read some rows before calling this, because the first seek alone
+        can take the whole time allowed."""
         return self._reads.waited_ms - self._began_ms >= SCAN_WAIT_MS_MAX
 
     def ends_before_row(self) -> bool:

@@ -14,7 +14,8 @@ WINDOWS_KEPT: Final = 240
 """How many measuring windows of `WINDOW_MS` are kept. Together they cover one minute."""
 TOLERANCE: Final = 1.5
 RATE_MIN_PER_S: Final = 250.0
-"""The lowest rate, a few percent of a node's capacity. It keeps repair going when clients are slow anyway."""
+"""The lowest rate of background work, a few percent of a node's capacity. It keeps repair going even if clients'
+latency stays high for other reasons."""
 RATE_MAX_PER_S: Final = 20_000.0
 RATE_FIRST_PER_S: Final = 1_000.0
 GROWTH: Final = 1.25

@@ -21,7 +21,7 @@ from quorate.base.ports import Clock
 
 
 class MemoryHolder(Protocol):
-    """A client's connection."""
+    """A client's connection, as `ClientMemory` sees it: it holds memory, and can be made to free it."""
 
     def give_way(self) -> None:
         """Free all memory of this connection immediately."""

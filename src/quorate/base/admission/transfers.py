@@ -12,12 +12,15 @@ from quorate.base.node_ports import Ports
 from quorate.base.steps import Wait
 
 BYTES_PER_MS: Final = 512 * KIB
-"""The assumed speed of encrypting and sending a block. That work happens outside the step, so it cannot be timed."""
+"""The assumed speed of encrypting and sending a block of records. The transport does that later, so its time must be
+estimated instead of measured."""
 STEP_COUNTED_MAX_MS: Final = 10.0
-"""A step is charged at most this much time. A longer one was preempted, or has copied one very large record."""
+"""The most time that one step of a bulk copy counts for when the pause after it is computed. A longer step was
+preempted, or has copied one very large record."""
 REST_MIN_MS: Final = 1.0
 """The resolution of timers. Shorter pauses between steps are accumulated until they reach it."""
 DISK_REST_MS: Final = 20.0
+"""The pause between two steps while the storage engine is behind with its work."""
 
 
 class Transfers:

@@ -77,7 +77,7 @@ def founding_ring(ring: Ring, secret: bytes) -> RingValue:
 def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
     """Convert a node's Paxos state to format 2. Raises `PeerError`.
 
-    Its vote is converted too and not dropped, because the ring that it voted for may have been decided.
+    The node's vote is converted instead of dropped, because the ring that it voted for may have been decided.
     """
     return with_rings(state, lambda value: converted_ring(value, secret))
 

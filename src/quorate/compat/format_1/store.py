@@ -38,8 +38,8 @@ BATCH_OPERATIONS_MAX: Final = 4096
 BATCH_BYTES_MAX: Final = 4 * MIB
 
 _UNCHANGED_KEYS: Final = (LEDGER_KEY, b"filling", b"filled")
-"""The metadata documents that both formats share. The others are deleted: Merkle trees are rebuilt, and epochs
-restart."""
+"""The keys of the metadata documents that both formats share. The others are deleted: Merkle trees are rebuilt, and the
+counter of actor ids starts afresh."""
 _COLLECT_QUIET_MS: Final = 180_000
 """How long format 1 waited between proving that tombstones could be collected and removing them."""
 

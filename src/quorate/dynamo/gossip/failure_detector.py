@@ -32,6 +32,7 @@ HALF_LIFE_MS: Final = 1_000.0
 FAILURES_MIN: Final = 3.0
 """A peer is suspected only once its count of timeouts, which decays over time, has reached this value."""
 SUSPICION_RATIO: Final = 0.5
+"""A peer is suspected only if more than this fraction of its recent requests have timed out."""
 SLOW_MS: Final = 250.0
 """An answer counts as a success only if it arrives within the peer's network round trip plus this time."""
 RELATIVELY_SLOW: Final = 8.0
@@ -40,17 +41,18 @@ RELATIVELY_SLOW_MIN_MS: Final = 10.0
 """A peer is never slow if its latency exceeds its network round trip by less than this."""
 TICK_INTERVAL_MS: Final = 100.0
 STALL_MS: Final = 150.0
-"""A tick that is more than this late means that this node has stalled."""
+"""If a periodic call of `FailureDetector.tick` is more than this late, this node itself has stalled."""
 PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
 LATENCY_WEIGHT: Final = 0.05
+"""The weight of each new answer in the moving average of a peer's latency."""
 BOOTSTRAPPING_MS: Final = 2_000.0
 """Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
 """A peer's distance is its shortest round trip in the current and the previous window of this length. If its route gets
 longer, the peer counts as slow until the old minimum expires."""
 NEAR_MS: Final = 5.0
-"""A peer with a shorter round trip than this is near: the round trip affects the order of reads, but no timeout."""
+"""A peer with a shorter round trip than this is near. Reads still prefer the nearest, but timeouts are not extended."""
 FARTHER: Final = 2.0
 """A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
@@ -106,8 +108,8 @@ class FailureDetector:
         self.distant: dict[int, float] = {}
         """The expected round trip of each peer that is farther away than `NEAR_MS`."""
         self.farther: dict[int, int] = {}
-        """Ranks the peers that are clearly farther than the nearest ones: 1, 2, ... by distance. Reads ask low ranks
-        first."""
+        """Maps each peer that is clearly farther away than the nearest ones to its rank by distance: 1, 2, and so on.
+        Reads ask the peers with low ranks first."""
         self.suspects: dict[int, bool] = {}
         """The connected peers that are suspected. Empty in a healthy cluster."""
 

@@ -43,6 +43,7 @@ from quorate.net.messages import PeerMessage
 
 ROUND_INTERVAL_MS: Final = 1_000.0
 GROUPS: Final = 16
+"""Members' states are divided into this many groups by member number. Each group is compared by one hash."""
 STATE_BYTES_MAX: Final = 1 * KIB
 STATES_BYTES_MAX: Final = 64 * KIB
 """The most bytes of states in one message."""
@@ -50,7 +51,7 @@ DIGEST_ENTRY: Final = struct.Struct(">IQII")
 """One state in a digest: member number, generation, sequence, and the low 32 bits of the state's hash."""
 GENERATION_MAX: Final = 2**48 - 1
 _CLOCK_MAX: Final = 2**47
-"""A wall clock time beyond this (the year 6429) shows a broken clock, and is not used as a generation."""
+"""A time beyond this (the year 6429) means that the wall clock is broken, so `next_generation` ignores it."""
 SEQUENCE_MAX: Final = 2**32 - 1
 SOFTWARE_CHARACTERS_MAX: Final = 32
 _SUMS: Final = struct.Struct(f">{GROUPS}Q")
@@ -69,7 +70,7 @@ class MemberFacts(msgspec.Struct, array_like=True, frozen=True):
     """The rank of the newest ring that the node has stored durably. The node never returns to an older ring."""
     bootstrapped: RingRank
     """The latest membership change for which this node has finished copying data, or (0, 0) if there is none. A change
-    is identified by the rank of its first ring."""
+    is identified by the rank of the ring that began it."""
     leaving: bool
     """Unused and always false. The field keeps its place in the wire format."""
     peer_address: Text
@@ -98,7 +99,8 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GossipSyn(PeerMessage, frozen=True, tag=39):
-    """Starts an exchange. `sums` has the XOR of the state hashes in each group, as 8 big-endian bytes per group."""
+    """Starts a gossip exchange. Members' states are divided into `GROUPS` groups, and `sums` has the XOR of each
+    group's hashes, as 8 big-endian bytes."""
 
     ring: RingRank
     sums: Annotated[bytes, msgspec.Meta(max_length=_SUMS.size)]
@@ -107,7 +109,8 @@ class GossipSyn(PeerMessage, frozen=True, tag=39):
 
 
 class GossipDigest(PeerMessage, frozen=True, tag=40):
-    """Answers a `GossipSyn`. `groups` has a bit for each differing group, and `entries` lists those groups' states."""
+    """Answers a `GossipSyn`. `groups` has a bit for each group of states whose hash differs, and `entries` lists the
+    versions of the states in those groups."""
 
     ring: RingRank
     groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << GROUPS)]
@@ -283,7 +286,7 @@ class Gossip:
         """The member whose state was sent last. The next message starts with the following member."""
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
-        """Switch to the ring at version `rank`, with these members (UUIDs by number). An older ring is ignored."""
+        """Switch to the ring of this `rank`, unless it is older. `members` maps its member numbers to UUIDs."""
         if rank < self.ring:
             return
         self.ring = rank

@@ -38,7 +38,7 @@ NOT_BOOTSTRAPPED: Final[RingRank] = (0, 0)
 
 
 class GossipRounds:
-    """Publishes this node's facts through gossip, and collects those of the other members."""
+    """Publishes this node's state (`MemberFacts`) through gossip, and collects the states of the other members."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class GossipRounds:
         self._own = own
         self._software = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
-        """Identifies the last membership change for which this node has copied all data, by the change's first ring."""
+        """The ring that began the last membership change for which this node has copied all data."""
         self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
         self.on_ring()
         ports.tasks.add("gossip", self._round, ROUND_INTERVAL_MS * ports.rng.random())

@@ -75,7 +75,7 @@ class Peers:
         return self._healthy_first(members, self.detector.farther)
 
     def in_order(self, members: tuple[int, ...]) -> list[int]:
-        """Return the connected `members`, healthy ones first. Distance is ignored, so all nodes get the same order."""
+        """Return the connected `members`, healthy ones first. Distance is ignored, so that nodes agree on the order."""
         return self._healthy_first(members, self.detector.slow)
 
     def _healthy_first(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:

@@ -20,6 +20,7 @@ from typing import Final
 SILENT_MS: Final = 20.0
 SILENCE_FACTOR: Final = 4.0
 ASIDE_MS_MAX: Final = 1_000.0
+"""The longest time for which reads still avoid a peer after it has begun to respond again."""
 
 
 class Silence:

@@ -41,7 +41,7 @@ class Batched:
         self.is_waiting = True
         """True until the client has its reply, or the request leaves the batch to run as its own operation."""
         self.weight = 0
-        """This request's weight in the latency statistics, which measure only a sample (`RequestOutcomes.weight`)."""
+        """How many requests this one stands for in the sampled latency statistics, or 0 if it is not timed."""
         self.number = 0
         """The id of the operation that continues this request outside its batches, or 0 if there is none."""
 
@@ -53,7 +53,7 @@ class Batched:
         return ()
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
-        """Create an operation, still without a timer, to continue this request outside its batches. Returns its id."""
+        """Create the operation that continues this request on its own, and return its id. The caller sets its timer."""
         raise NotImplementedError
 
     def as_reply(self, status: int) -> ReadReply | WriteReply:
@@ -80,11 +80,13 @@ class Batch(IdBlock):
         """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[Batched] = []
         self.admitted = 0
-        """How many requests joined this batch before any other. A put is in several batches, but must count once."""
+        """The requests that this batch counts in the metrics. A put joins several batches, but only its first one
+        counts it."""
         self.outcomes = RequestOutcomes(parts, read, 0)
         self.id = 0
         self._timer: list[int] = []
-        """This batch's slot in the timer wheel. A request that leaves the batch adds its id, to keep the deadline."""
+        """The ids of the operations whose timers fire together with this batch's (`RequestTable.slot`). A request that
+        leaves the batch adds its own id, and so keeps its deadline."""
 
     def has_room(self) -> bool:
         return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.parts.view.version

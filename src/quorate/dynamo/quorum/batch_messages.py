@@ -32,7 +32,8 @@ _SeparateReplies = Annotated[list[Small], Meta(max_length=BATCH_REQUESTS_MAX)]
 
 
 class ReadBatch(PeerRequest, frozen=True, tag=190):
-    """Asks a replica whether its records have these digests. Item i stands for a `Read` with the id `id + 1 + i`."""
+    """Asks a replica whether its records have the given digests. `reads` lists (storage key, digest), and item i is
+    treated as a `Read` with the request id `id + 1 + i`."""
 
     id: _BatchId
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]

@@ -88,7 +88,7 @@ class Coordinator:
         forward.start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:
-        """No replica can be reached, so read the hints that the fallbacks hold."""
+        """Serve a get for which no replica can be reached, from the hints that the fallbacks hold."""
         placement = get.placement
         if get.bucket.strict or not self.view.is_member:
             why = "no replica of this key can be reached. Check `quorate status`"
@@ -214,7 +214,7 @@ class Coordinator:
         return plan
 
     def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
-        """Read the record that a put updates: this replica's own, or on a fallback its hints. Raises `StorageError`."""
+        """Read the record that a put will update. A fallback reads it from its hints. Raises `StorageError`."""
         storage = self.parts.storage
         if placement.coordinates:
             return storage.records.previous(key)
@@ -241,7 +241,7 @@ class Coordinator:
             self.refuse(put, Failure("unavailable", f"this node's disk failed: {error}"))
 
     def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
-        """Store and send the new record: under load in a batch, and otherwise with an operation of its own."""
+        """Store the new record and send it to the replicas. Under load it joins a batch; otherwise it is sent alone."""
         result, body, marker, previous_digest, _ = made
         if self._put_batches.takes(put, plan, body):
             self._put_batches.add(BatchedPut(put, plan, body, flags, previous_digest, result), marker, found[2])

@@ -52,7 +52,7 @@ class ForwardOperation:
         awaits_regions = self.is_put and job.bucket.every_region
         replicas = job.placement.all_replicas if awaits_regions else job.placement.other_read_replicas
         self.patience_ms = parts.peers.patience_ms(replicas)
-        """Extra time for the target's own round trip to the farthest replica."""
+        """Extra time to wait for an answer, because the coordinator must itself wait for the farthest replica."""
         self.attempt_ms = job.timeout_ms / 3
         """How long each target has to answer."""
         self.started_ms = self.sent_ms = parts.ports.clock.monotonic_ms()
@@ -61,9 +61,9 @@ class ForwardOperation:
         """True once the failure detector has been told that the target is late."""
         self.may_have_arrived = False
         self.is_only_attempt = True
-        """True if no earlier target may have served the request."""
+        """True if it is certain that none of the replicas tried earlier has served the request."""
         self.why_unknown = ""
-        """The message of the last target that reported an unknown outcome; empty if none has."""
+        """The error text from the last replica that answered "outcome unknown"; empty if none has."""
         self.id = 0
 
     def start(self, as_fallback: Callable[[Any], None], restart: Callable[[Any, Any], None]) -> None:
@@ -182,7 +182,7 @@ class ForwardOperation:
     # --- Steps ---
 
     def _note_attempt(self) -> None:
-        """Record that the target has sent no result, but may have served the request."""
+        """Record that the replica to which the request was forwarded may have served it, although no result came."""
         self.may_have_arrived = True
         self.request = self.policy.as_repeat(self.request)
 
@@ -256,7 +256,8 @@ class ForwardOperation:
 
 
 class ForwardTarget:
-    """Passes each valid forwarded request to `serve(member, id, request, remaining_ms)`, which must send the reply."""
+    """Receives the requests that other nodes forward to this one. It passes each valid one to
+    `serve(member, id, request, remaining_ms)`, which must send the reply."""
 
     def __init__(self, parts: Parts, serve: Callable[[int, int, Any, int], None]) -> None:
         self._parts = parts

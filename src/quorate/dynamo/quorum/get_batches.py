@@ -26,7 +26,7 @@ _ABSENT: Final = int(Status.ABSENT)
 
 
 class BatchedGet(Batched):
-    """A get, and this node's own record of its key."""
+    """A get that is part of a batch. It holds the local record, whose digest another replica must confirm."""
 
     def __init__(self, get: Get) -> None:
         super().__init__(get, _R)

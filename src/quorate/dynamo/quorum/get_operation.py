@@ -47,7 +47,7 @@ class _Unreadable(Exception):
 
 
 def live_result(key: bytes, record: Record | None, now_ms: int) -> GetResult:
-    """The live siblings of `record`, and a context that covers them."""
+    """Build a get's result: the values in `record` that are neither deleted nor expired, and their context."""
     return GetResult(context_of(record, key_hash(key)), [] if record is None else live_siblings(record, now_ms))
 
 
@@ -74,6 +74,7 @@ class GetOperation:
         self.outcomes = RequestOutcomes(parts, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
+        """True once the client has its reply, or this get has been abandoned."""
         self.may_wait = False
         """True if the get is retried when it fails because replicas are catching up. False for a forwarded get."""
         self.is_far = False
@@ -143,7 +144,7 @@ class GetOperation:
         self.parts.load.in_flight += 1
 
     def _read_here(self) -> int:
-        """Count this node's own answer: its record, or its hints if it is a fallback."""
+        """Read the local record (on a fallback, the hints), and count it as an answer. Returns the get's next step."""
         storage, key, own = self.parts.storage, self.key, self.parts.ports.number
         try:
             if not self.placement.coordinates:

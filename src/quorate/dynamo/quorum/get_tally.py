@@ -18,10 +18,11 @@ from quorate.net.messages import ABSENT_DIGEST
 WAIT: Final = 0
 DONE: Final = 1
 FETCH: Final = 2
-"""R members have answered, but some sent the digest of an unknown record. Fetch it from `members_to_fetch()`."""
+"""The next step if R members have answered, but some sent only the digest of a record that the coordinator lacks: fetch
+those records from `members_to_fetch()`."""
 FAIL: Final = 3
 ASK_ANOTHER: Final = 4
-"""A replica failed, and one that was not asked yet can take its place."""
+"""The next step after a replica has failed: ask a member that has not been asked yet."""
 
 
 class GetTally:
@@ -94,7 +95,7 @@ class GetTally:
         return FAIL
 
     def skip_replica(self, digest: int) -> list[int]:
-        """Undo the verdict DONE, because the record with `digest` is unreadable. Returns the members that sent it."""
+        """Reopen a finished get, because the record with `digest` is unreadable. Returns the members that sent it."""
         self.decided = False
         del self.bodies[digest]
         return [member for member, answered in self.answers.items() if answered == digest]
@@ -132,7 +133,7 @@ class GetTally:
         return list(first.values())
 
     def present_digests(self) -> list[int]:
-        """The distinct digests of the answers that currently count."""
+        """Return the distinct digests among the answers, except those of answers that were discarded."""
         return self.digests if len(self.digests) == 1 else list(dict.fromkeys(self.answers.values()))
 
     def behind(self, digest: int) -> list[int]:

@@ -29,7 +29,7 @@ class Job:
 
 
 class Get(Job):
-    """A get that `r` replicas must answer."""
+    """A client's get, with its key's replicas and its reply callback. `r` replicas must answer it."""
 
     __slots__ = ("r", "reply", "request")
 
@@ -41,7 +41,7 @@ class Get(Job):
 
 
 class Put(Job):
-    """A put that `w` nodes must acknowledge."""
+    """A client's put, with its key's replicas and its reply callback. `w` nodes must acknowledge it."""
 
     __slots__ = ("reply", "request", "size_bytes", "w")
 

@@ -22,7 +22,8 @@ class WriteReply(PeerReply, frozen=True, tag=2):
 
 
 class Conflict(PeerReply, frozen=True, tag=56):
-    """The write is stored, but the replica also holds versions that the coordinator missed. Not in the paper."""
+    """A replica's reply that it has stored the write, but also holds versions that the coordinator missed. The Dynamo
+    paper has no such reply."""
 
     others: Context
     """Describes the missed versions: the replica's version vector, their latest timestamp, and the ids of the writes

@@ -40,7 +40,7 @@ class Operations:
         timeout_ms: int,
         outcomes: RequestOutcomes | None,
     ) -> GetOperation:
-        """Create the operation for a get. `outcomes` has the measurements so far if the request began in a batch."""
+        """Create the operation for a get. If the get began in a batch, `outcomes` has its timings so far."""
         return GetOperation(self.parts, self.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
 
     def new_put(
@@ -49,7 +49,8 @@ class Operations:
         return PutOperation(self.parts, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
 
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:
-        """True if a get must hide some of the siblings of `record`. A batch cannot do that."""
+        """True if a get must choose among the siblings of `record` instead of returning all. Such a get is not
+        batched."""
         return bucket.shows_one
 
     def batched_result(self, key: bytes, record: Record | None, is_one_value: bool, now_ms: int) -> GetResult:

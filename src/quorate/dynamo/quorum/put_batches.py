@@ -118,7 +118,8 @@ class PutBatches:
         return not self._commits.holds(put.key)
 
     def add(self, put: BatchedPut, marker: int, replaced: int) -> None:
-        """Queue the record for the local commit, and add it to batches. See `RecordStore.write` for the arguments."""
+        """Queue the put's record for the local disk, and add it to the batch for each other replica. `marker` and
+        `replaced` are passed to `RecordStore.queue`."""
         parts, key, timeout_ms = self._parts, put.job.key, put.job.timeout_ms
         parts.storage.records.queue(key, put.body, marker, replaced)
         self._follow_commits()
@@ -138,7 +139,7 @@ class PutBatches:
             is_first = False
 
     def _follow_commits(self) -> None:
-        """Start new batches if a new commit has begun.
+        """Start new batches for the peers if the local store has begun a new group commit.
 
         A batch is sent when its commit is written, so a put in an older batch would be sent before it is stored here.
         """

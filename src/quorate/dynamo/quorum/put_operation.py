@@ -75,12 +75,14 @@ class PutOperation:
         self.unhinted: list[int] = []
         """The replicas that have not acknowledged, and for which no fallback holds a hint."""
         self.sent = False
+        """True once the record has been sent to the other nodes."""
         self.committed: bool | None = None
         """Whether the local write has become as durable as the bucket requires. None until that is known."""
         self.waits = False
         """True while a subclass delays the reply, although W nodes have acknowledged."""
         self.successor: PutOperation | None = None
-        """The operation that resends this put after a ring change. It is told the outcome of this one's local write."""
+        """The operation that resends this put after a ring change. The outcome of the local write is passed on to
+        it."""
         self.outcomes = RequestOutcomes(parts, read=False) if outcomes is None else outcomes
         parts.load.in_flight += 1
         parts.load.in_flight_bytes += len(record.body)
@@ -97,7 +99,8 @@ class PutOperation:
         return JointPutTally(needed, self.placement.sides, asked, gone, self.parts.peers.hosts)
 
     def take_over(self, version: int, acknowledged: list[int]) -> None:
-        """Continue a put that began in a batch. If `acknowledged` is a quorum, the client already has its reply."""
+        """Continue a put that began in a batch. `acknowledged` lists the nodes that have stored it so far. If there are
+        W of them, the client already has its reply."""
         table = self.parts.peers.requests
         table.close(self.id)  # Cancel the old id's timer. The batch sets a timer for the new id.
         self.id, self.version = table.add(self), version

@@ -29,7 +29,8 @@ class PutPlan:
         strict: bool,
     ) -> None:
         self.own_replica = own_replica
-        """Which replica the coordinator's copy counts as: itself, or the one that it replaces as a fallback. Else 0."""
+        """The replica for which the coordinator's own copy counts: the coordinator itself or, if it is a fallback, the
+        replica that it replaces. 0 if its copy does not count."""
         self.direct = direct
         self.hinted = hinted
         """Maps each fallback to the replica that it replaces."""

@@ -37,7 +37,7 @@ class PutTally:
         """Counts the old and the new replicas separately while a ring change moves the partition. Otherwise None."""
 
     def on_acknowledged(self, member: int) -> int:
-        """Count a durable copy at `member`. Returns SUCCEED if that makes W."""
+        """Count the acknowledgement of `member`. Returns SUCCEED if it completes the write quorum."""
         if member not in self.awaited:
             return WAIT
         self.awaited.remove(member)
@@ -108,7 +108,7 @@ class JointPutTally:
         gone: Sequence[int],
         hosts: Mapping[int, str] | None = None,
     ) -> None:
-        """`needed` has the W of each side, and `gone` the unreachable replicas that have no fallback."""
+        """`needed` is W for the old and for the new replicas. `gone` lists unreachable replicas without a fallback."""
         assert len(needed) == len(sides) and min(needed) >= 1
         self.needed = needed
         self.sides = sides
@@ -120,7 +120,7 @@ class JointPutTally:
         self.hosts = hosts or {}
 
     def suffice(self, awaited: Sequence[int]) -> bool:
-        """True if every side has W copies once the nodes `awaited` have acknowledged too."""
+        """True if both the old and the new replicas would have W copies, were the nodes in `awaited` to acknowledge."""
         covered = self.covered + [self.replica_of[member] for member in awaited]
         return all(
             copies_on(side, covered, self.gone, self.hosts) >= w

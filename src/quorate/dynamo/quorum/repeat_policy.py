@@ -1,4 +1,5 @@
-"""Decides whether a forwarded request may be sent again, if its target may already have served it (`forward`)."""
+"""Decides whether a forwarded request may be sent again, if the replica that received it (the *target*) may already
+have served it (`forward`)."""
 
 from __future__ import annotations
 
@@ -13,17 +14,17 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage
 
 USUAL: Final = 0
-"""Handle the failure by its kind, as for any request."""
+"""The next step after a forwarded request has failed: apply the usual rules for that kind of failure."""
 REPEAT: Final = 1
-"""Send the request to the next target, although this one may have served it."""
+"""Forward the failed request to the next replica, although the previous one may have served it."""
 RESTART: Final = 2
-"""Route the request again from the beginning, although this target may have served it."""
+"""Route the failed request again from the beginning, although a replica may already have served it."""
 GIVE_UP: Final = 3
-"""Try no other target. Serve the request on this node if that is safe."""
+"""Forward the failed request to no other replica. Serve it on this node if that is safe."""
 
 
 class RepeatPolicy:
-    """The paper's policy: a get may be repeated, and a put may not."""
+    """Decides whether a forwarded request may be sent again. As in the Dynamo paper, a get may, and a put may not."""
 
     def __init__(self, is_put: bool) -> None:
         self._is_put: Final = is_put
@@ -65,7 +66,8 @@ class RepeatPolicy:
         return is_last_third and self.may_take_over
 
     def abandon(self, target: int, request: Any) -> bool:
-        """Stop waiting for an unresponsive target, if other nodes can supply the outcome. Returns False if not."""
+        """Stop waiting for the unresponsive replica `target`, if other nodes can report what became of the request.
+        Returns False if they cannot."""
         return False
 
     def on_unanswered(self) -> None:

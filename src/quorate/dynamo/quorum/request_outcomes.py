@@ -29,7 +29,8 @@ class RequestOutcomes:
         self._reported: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
-        """Return a tracker for one request that leaves this batch, and move its sample `weight` to that tracker."""
+        """Return a separate `RequestOutcomes` for a request that leaves its batch. `weight` is that request's share of
+        the latency sample, which the batch no longer counts."""
         self.weight -= weight
         own = RequestOutcomes(self._parts, self._read, weight)
         own.started_ms = own._asked_ms = self.started_ms

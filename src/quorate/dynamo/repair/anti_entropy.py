@@ -21,7 +21,9 @@ TICK_MS: Final = 100.0
 FIRST_DELAY_MS: Final = 1_000.0
 """The wait before comparing data with a peer that has just connected. Hints may bring it up to date first."""
 UNREADY_DELAY_MS: Final = 2_000.0
+"""The wait before the next exchange if some Merkle trees were still being rebuilt during the last one."""
 SOON_MS: Final = 100.0
+"""The wait before the next exchange while there is more to compare or repair."""
 MANY_RECORDS_MOVED: Final = 32
 """If an exchange moves this many records, the next follows immediately. Fewer may just be writes still in flight."""
 
@@ -44,7 +46,7 @@ class AntiEntropy:
         self._due_ms = self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS)
         self._count = 0
         self._last_with: dict[int, int] = {}
-        """Maps each peer to the serial number of its last exchange, if it has had one since it connected."""
+        """Maps each peer to the sequence number of the last exchange with it. Reconnecting removes a peer's entry."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
         self._bootstrap.wake = self._exchange_on_next_tick
         self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._progress)
@@ -101,7 +103,7 @@ class AntiEntropy:
         return figures
 
     def note(self, peer: int, found: list[PartitionFigures]) -> None:
-        """Record that the running exchange has finished the partitions `found`, on which both nodes now agree."""
+        """Record that the running exchange has made this node and `peer` agree on the partitions in `found`."""
         assert self._exchange is not None
         if self._exchange.ring_version == self._view.version:
             self._on_caught_up(peer, found)

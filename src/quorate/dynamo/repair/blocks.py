@@ -110,4 +110,4 @@ class BlockMerge:
     def _commit(self, resume: Callable[[bool], None]) -> None:
         """Call `resume(durable)` once the block is committed. If an earlier batch has failed, this commit fails too."""
         self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
-        self._storage.commits.flush()  # Flush now, so that the time counts against this transfer's budget.
+        self._storage.commits.flush()  # Write now, so that the throttle of transfers measures this time too.

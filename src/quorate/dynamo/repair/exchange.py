@@ -64,15 +64,16 @@ log = logging.getLogger(__name__)
 SETTLE_MS: Final = 1_000.0
 """The wait before differing roots are compared again. Most writes reach all replicas in this time."""
 FILL_SETTLE_MS: Final = 20.0
-"""Replaces `SETTLE_MS` in a transfer within a region, where the full wait would cost a second for each peer."""
+"""A shorter `SETTLE_MS` for a bootstrap from a peer in the same region. The full wait would cost a second per peer."""
 FILL_SETTLE_PARTITIONS_MIN: Final = 256
 """`FILL_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is so
 large that scanning one needlessly costs more than the full wait."""
 REMOTE_WORKERS: Final = 32
 """The number of partitions compared concurrently with a peer in another region, where round trips are long."""
 FILL_WORKERS: Final = 4
-"""The number of partitions transferred concurrently, so that one node reads while the other writes."""
+"""The number of partitions that a bootstrap copies concurrently, so that the sender reads while the receiver writes."""
 LISTED_KEYS_MIN: Final = 16
+"""When key lists are shortened to fit the peer's replies, they may still have this many keys."""
 REMOTE_RECHECKS: Final = 4
 """How many times differing roots are rechecked with a peer in another region, because writes arrive there later."""
 EXCHANGE_TIMEOUT_MS: Final = 10_000
@@ -86,7 +87,7 @@ Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKey
 
 @dataclass(slots=True)
 class PartitionFigures:
-    """The progress of an exchange in one partition of one scheme."""
+    """The progress of an exchange in one Merkle tree: that of `partition` for the group of buckets `n`."""
 
     n: int
     partition: int
@@ -103,7 +104,7 @@ class PartitionFigures:
 
 @dataclass(slots=True)
 class ExchangeFigures:
-    """The results of an exchange so far. A partition counts once for each scheme."""
+    """The results of an exchange so far. A partition that has several Merkle trees counts once for each."""
 
     shared: int = 0
     """The number of partitions to compare."""
@@ -136,7 +137,7 @@ class _ExchangeGivenUp(Exception):
 
 
 class Exchange:
-    """Compares and repairs what this node shares with `peer`, once."""
+    """One anti-entropy exchange: it compares and repairs the partitions that this node shares with `peer`."""
 
     def __init__(
         self,
@@ -216,7 +217,8 @@ class Exchange:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
 
     async def _run_worker(self, n: int, suspects: list[int], errors: list[Exception]) -> None:
-        """One worker: it repairs partitions from the shared queue `suspects`, and adds its exceptions to `errors`."""
+        """Repair partitions from the queue `suspects`, which concurrent calls share. Exceptions are added to
+        `errors`."""
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
             self.figures.differed += 1
@@ -280,7 +282,7 @@ class Exchange:
         keys_max = EXCHANGE_KEYS_MAX
         while leaves and keys != []:
             after, used = await self._reconcile(found, [] if every_leaf else leaves, keys, after, limit, keys_max)
-            # The peer's reply covered only `used` of the listed keys. List at most twice that many next time, because
+            # The peer's reply was full after `used` of the listed keys. List at most twice that many next time, because
             # keys beyond the reply's end are read in vain.
             if found.is_transfer or keys:
                 keys_max = min(EXCHANGE_KEYS_MAX, max(LISTED_KEYS_MIN, 2 * used))

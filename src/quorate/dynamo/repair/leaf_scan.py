@@ -29,6 +29,7 @@ from quorate.storage.scans import Cursor
 _SCAN_MS_MAX: Final = 2_000
 """A scan stops after this time, so that even on a slow disk the reply is sent before the request times out."""
 _LOOKED_UP_KEYS: Final = 8
+"""How many keys are looked up before other work may run."""
 
 Visitor = Callable[[bytes, int, bytes], bool]
 """Called with (storage key, digest, encoded record) of each record in key order. Returns False to end the scan."""
@@ -41,7 +42,8 @@ class LeafScan:
     """
 
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int], is_transfer: bool) -> None:
-        """`is_transfer` is true for a bootstrap. Such a scan has its own rate limit, and empty `leaves` mean all."""
+        """`is_transfer` is true if the scan serves a bootstrap. It then has a separate rate limit, and reads all leaves
+        if `leaves` is empty."""
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage

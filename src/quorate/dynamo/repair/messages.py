@@ -141,7 +141,8 @@ class RecentKeysReply(PeerReply, frozen=True, tag=238):
 
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
     remainders: Annotated[list[Hash], Meta(max_length=EXCHANGE_LEAVES_MAX)]
-    """For each leaf, its hash without the records in `entries`. Empty if the replier's tree is being rebuilt."""
+    """For each requested leaf, the hash of its records other than those in `entries`. Empty if the replying node is
+    rebuilding its tree."""
 
     def check(self, checks: Checks) -> None:
         checks.keys([key for key, _ in self.entries])

@@ -18,8 +18,10 @@ from quorate.net.messages import ABSENT_DIGEST
 from quorate.net.waits import admission, pause
 
 DEPTHS: Final = (1, 4, JOURNAL_SEGMENTS_MAX)
-"""How far each attempt looks back: at most this many segments of the journal, and this many keys of each leaf."""
+"""How far back each successive search for recent changes goes. It reads at most this many of the journal's lists of
+changed keys, and takes at most this many keys for each leaf."""
 _STEP_KEYS: Final = 4_096
+"""How many keys are sorted into leaves before other work may run."""
 
 
 class RecentChanges:
@@ -43,7 +45,8 @@ class RecentChanges:
         return [key for keys in found.values() for key in keys]
 
     async def split_leaves(self, keys: list[bytes]) -> tuple[dict[bytes, int], list[int]] | None:
-        """Return the digests of `keys`, and each leaf's hash without those keys. None if the tree is being rebuilt."""
+        """Return the digests of the records of `keys`, and for each leaf the hash of its other records. Returns None if
+        the tree is being rebuilt."""
         by_leaf: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
         await self._group_by_leaf(by_leaf, keys, 2 * DEPTHS[-1])
         await admission(self._ports, self._load.background, 1 + len(keys) // SCAN_RECORDS_PER_OPERATION)

@@ -171,7 +171,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         return msgspec.structs.replace(self, **values)
 
     def over(self, below: BucketProperties, bucket: bytes = DEFAULTS) -> BucketProperties:
-        """Return the properties `below`, overridden by these settings. Setting n also resets r and w to a majority."""
+        """Apply these settings to the inherited properties `below`. Setting n also resets r and w to a majority."""
         n, r, w, strict = below.n, below.r, below.w, below.strict
         conflicts = below.conflicts if self.conflicts is None else self.conflicts
         if self.n is not None:
@@ -220,8 +220,8 @@ class BucketTable(msgspec.Struct, frozen=True):
     buckets: dict[bytes, BucketSettings] = {}
     """The settings of each bucket that has any."""
     converts: bytes | UnsetType = UNSET
-    """The bucket (or `DEFAULTS`) whose `conflicts` setting the running plan changes. During a plan the ring holds an
-    old and a new table, and only the old one has this field."""
+    """The bucket (or `DEFAULTS`) whose `conflicts` setting is being changed. During that change the ring holds an old
+    and a new `BucketTable`, and only the old one has this field set."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
         return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)

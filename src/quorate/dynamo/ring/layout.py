@@ -88,7 +88,7 @@ class Layout:
                     crowding = self._crowding(place)
 
     def _neighbours(self, place: int) -> tuple[list[str], list[str]]:
-        """Return the hosts and zones of the owned tokens that are less than n away from `place`."""
+        """Return the hosts and zones of the members that own the tokens fewer than n positions from `place`."""
         size = len(self.owners)
         around = [self.owners[(place + offset) % size] for offset in range(-self._reach, self._reach + 1)]
         owned = [number for number in around if number != UNOWNED]

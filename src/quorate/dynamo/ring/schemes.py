@@ -27,8 +27,8 @@ Scheme = int
 """Identifies the buckets that have the same replicas for every partition. `scheme_of` builds it."""
 _SHIFT: Final = 8
 _COPIED: Final = 1 << 2 * _SHIFT - 1
-"""Set in a scheme whose buckets have non-voting copies in other regions (`is_copied`). It uses a spare bit of the field
-for N."""
+"""A flag in a `Scheme`: its `conflicts=none` buckets keep copies in regions that take no part in consensus
+(`is_copied`). The flag occupies a spare bit of the field for N."""
 _PINS_SHIFT: Final = 4 * _SHIFT
 _BYTE: Final = (1 << _SHIFT) - 1
 
@@ -59,17 +59,18 @@ def _pair(bits: int) -> tuple[int, int]:
 
 
 def counts_of(scheme: Scheme) -> tuple[int, int]:
-    """Return the scheme's N before and after the plan."""
+    """Return the N that `scheme` encodes, before and after the running ring change."""
     return _pair(scheme & _COPIED - 1)
 
 
 def regions_kept(scheme: Scheme) -> tuple[int, int]:
-    """Return the bit sets of the scheme's regions before and after the plan."""
+    """Return the regions that `scheme` encodes, as bit sets, before and after the running ring change."""
     return _pair(scheme >> 2 * _SHIFT & (1 << 2 * _SHIFT) - 1)
 
 
 def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
-    """Return the partition to which the scheme is pinned, before and after the plan. None means not pinned."""
+    """Return the partition whose replicas store the scheme's `placement=together` buckets, before and after the running
+    ring change. None means that the buckets are spread over all members."""
     before, after = divmod(scheme >> _PINS_SHIFT, 1 << _SHIFT)
     return before - 1 if before else None, after - 1 if after else None
 
@@ -80,7 +81,7 @@ def placed_like(pinned_to: int | None, partition: int, partitions: int) -> int:
 
 
 def has_one_replica(scheme: Scheme) -> bool:
-    """True if N is 1, both before and after the plan."""
+    """True if the scheme's N is 1, and no running ring change alters it."""
     return scheme & _COPIED - 1 == 1
 
 
@@ -95,7 +96,7 @@ class Quorum(msgspec.Struct, frozen=True):
     r: int
     w: int
     former: Quorum | None = None
-    """The quorum before the current plan, if the plan changes it."""
+    """The previous quorum, while a ring change is replacing it with this one. Otherwise None."""
     regions: int = 0
     """The bit set of the regions that store the bucket."""
     copied: bool = False
@@ -106,12 +107,12 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def before(self) -> Quorum:
-        """The quorum that applied before the current plan."""
+        """The quorum that applied before the running ring change."""
         return self.former or self
 
     @property
     def after(self) -> Quorum:
-        """The quorum that applies after the current plan."""
+        """The quorum that applies after the running ring change."""
         return self if self.former is None else msgspec.structs.replace(self, former=None)
 
     @property
@@ -127,8 +128,8 @@ class Quorum(msgspec.Struct, frozen=True):
         return self.r + self.w > self.n
 
     def bootstrapped_min(self, after: int) -> int:
-        """How many of the `after` replicas must have finished their bootstrap before a plan may switch to this
-        quorum."""
+        """Return how many replicas must have finished their bootstrap before reads may switch to this quorum. `after`
+        is the number of replicas after the change."""
         return min(after, max(after - self.r + 1, self.w))
 
 

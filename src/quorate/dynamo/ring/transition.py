@@ -26,7 +26,7 @@ from quorate.dynamo.ring.ring import FurtherOwners, Members, Owners, Ring
 
 
 class Stage(IntEnum):
-    """The progress of a plan."""
+    """The stage that a membership change (a *plan*) has reached."""
 
     CONNECT = 0
     """New members connect. Requests still ignore them, so a new member that never connects does no harm."""
@@ -45,13 +45,13 @@ class Side(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Transition(msgspec.Struct, frozen=True):
-    """The plan in progress, and its current stage."""
+    """The membership change in progress (a *plan*), and its current stage."""
 
     plan: Text
     stage: Stage
     began: Count
-    """The ring version at which READ_OLD began. Replicas use it to identify the plan for which they have
-    bootstrapped.
+    """The ring version at which the stage READ_OLD began. It identifies the plan when a replica reports that it has
+    finished copying data.
     """
     since: Count
     """The first ring version of the current stage."""
@@ -60,9 +60,9 @@ class Transition(msgspec.Struct, frozen=True):
     stopped: Numbers = []
     """The members that the operator has declared lost. The plan waits neither for them nor for their data."""
     fills_next_first: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if the plan changes which region orders a bucket's commands such as LPOP
-    (`node.available.leases.first_region`). The new region must first copy the old one's data, because only the old one
-    has seen all those commands."""
+    """True if the plan moves the granting of a bucket's leases, which order commands such as LPOP, to another region
+    (`node.available.leases.first_region`). That region must first copy the old one's data, because only the old one has
+    seen all those commands."""
 
     @property
     def reads_before(self) -> bool:

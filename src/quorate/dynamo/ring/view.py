@@ -115,7 +115,8 @@ class BucketView:
         return self.strict or self.converting or (self.every_region and placement.hands_over)
 
     def needed(self, w: int, placement: Placement) -> tuple[int, ...]:
-        """Return the number of acknowledgements that a write with this `w` needs from each side."""
+        """Return how many acknowledgements a write with this `w` needs. During a ring change there are two numbers, one
+        for the old replicas and one for the new."""
         if not placement.sides:
             return (w,)
         if w == self.w or (w < self.w and self.every_region and placement.hands_over):
@@ -124,13 +125,13 @@ class BucketView:
         return tuple([min(w, len(side)) for side in placement.sides])
 
     def w_after_restart(self, w: int, before: BucketView) -> int:
-        """The W for a write that restarts after a ring change. If `w` was the default of `before`, use the new
-        default."""
+        """Return the W for a write that restarts after a ring change. If `w` was the bucket's default in its earlier
+        view `before`, the new default applies."""
         return self.w if w == before.w else min(w, self.n_max)
 
     def r_after_restart(self, r: int, before: BucketView) -> int:
-        """The R for a read that restarts after a ring change. If `r` was the default of `before`, use the new
-        default."""
+        """Return the R for a read that restarts after a ring change. If `r` was the bucket's default in its earlier
+        view `before`, the new default applies."""
         return self.r if r == before.r else min(r, self.n)
 
 
@@ -223,7 +224,8 @@ class ClusterView:
         return False
 
     def peers_keep_journals(self) -> bool:
-        """True if anti-entropy may ask peers for their recent changes."""
+        """True if all peers' releases list their recently changed keys, so that anti-entropy may ask for those
+        lists."""
         return False
 
     def discards(self, key: bytes) -> bool:

@@ -45,12 +45,12 @@ ALL = b"1"
 HINT_POLL_INTERVAL_MS = 500.0
 """How often peers are asked whether they still have hints for this node."""
 SERVING_INTERVAL_MS = 50.0
-"""How often a starting node checks whether it has begun to serve."""
+"""After a power failure, how often the bootstrap checks whether the node serves requests yet. It cannot end earlier."""
 
 
 class Bootstrap:
-    """Tracks what this replica may lack. Requests check only `partitions` and `peers_with_hints`, which are usually
-    empty."""
+    """Tracks the partitions in which this replica may lack acknowledged writes. In the usual case, a request only
+    checks that `partitions` and `peers_with_hints` are empty."""
 
     def __init__(self, ports: Ports, view: ClusterView, peers: Peers, storage: Storage) -> None:
         self._ports = ports
@@ -58,8 +58,8 @@ class Bootstrap:
         self._peers = peers
         self._storage = storage
         self.partitions: dict[int, dict[tuple[int, int], bool]] = {}
-        """Maps each bootstrapping partition to its comparisons so far: (peer, scheme) → whether the peer's copy was
-        complete."""
+        """For each bootstrapping partition, the Merkle trees that have been compared so far. It maps (peer, scheme of
+        the tree) to whether the peer's own copy was complete."""
         self._suspect: dict[int, bool] = {}
         """The bootstrapping partitions that lack at most the last writes before a power failure."""
         self.without_source = False
@@ -122,7 +122,8 @@ class Bootstrap:
         self._replica_wait_task.wake(REPLICA_WAIT_MS)
 
     def _stop_waiting_for_replicas(self) -> float | None:
-        """After `REPLICA_WAIT_MS`, finish the suspect partitions that wait only for unreachable replicas."""
+        """End the recovery from a power failure in the partitions that wait only for unreachable replicas. This runs
+        `REPLICA_WAIT_MS` after the recovery began."""
         if self._view.serves:
             self._finish_if_complete(list(self.partitions))
             return None

@@ -29,15 +29,14 @@ log = logging.getLogger(__name__)
 _SCANNED_BYTES_MAX: Final = MIB
 """Up to this total size, a starting node counts its hints by scanning them. Above it, the counts are kept on disk."""
 _TOTALS_KEY: Final = PREFIX + b"hints"
-"""The key of the stored hint counts. It has the journal's prefix, so a downgrade to Quorate 0.11 deletes it instead of
-leaving it stale."""
+"""The key of the stored hint counts. Quorate 0.11 does not update the counts, but deletes all keys with this prefix, so
+a downgrade leaves no stale counts."""
 
 
 @dataclass
 class Backlog:
     since_ms: float
-    """The monotonic time since which these hints have been waiting. For hints found at startup, it is the time of the
-    start."""
+    """The monotonic time since which these hints have been waiting. Hints found on disk count from the node's start."""
     hints: int = 0
     size_bytes: int = 0
 

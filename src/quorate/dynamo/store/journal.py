@@ -28,7 +28,8 @@ from quorate.storage.documents import opened, sealed
 PREFIX: Final = b"tree:"
 ROWS: Final = b"tree:j"
 _ROW_OVERHEAD_BYTES: Final = 128
-"""The fixed cost of replaying one row, expressed in bytes. It is added to each row's size."""
+"""Added to the size of each journal row, so that the limit on the journal's size also covers the fixed cost of
+replaying a row."""
 _META: Final = Space.META
 _encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
 
@@ -64,7 +65,7 @@ class Journal:
         self._changes: list[object] = []
         """The content of the next row: a flat list in which each key is followed by its old digest XOR its new one."""
         self.keys: list[list[bytes]] = [[] for _ in range(partitions)]
-        """For each partition, the changed keys that are in no segment yet, oldest first."""
+        """For each partition, the changed keys that `store_keys` has not stored yet, oldest first."""
         self.segments = [0] * partitions
         """For each partition, how many segments (stored lists of changed keys) were written, including replaced
         ones."""
@@ -118,7 +119,7 @@ class Journal:
     # --- Recently changed keys ---
 
     def store_keys(self, partition: int) -> None:
-        """If a partition has many changed keys, store them as a new segment, which overwrites the oldest segment."""
+        """If a partition has many changed keys, store them as a new list (a *segment*) in place of its oldest list."""
         segment = _encode(self.keys[partition])
         if self.keys[partition] and 8 * len(segment) * len(self.keys) >= self.bytes_max:
             self._commits.put_meta(_segment_key(partition, self.segments[partition]), sealed(segment))

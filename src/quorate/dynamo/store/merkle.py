@@ -35,7 +35,7 @@ def leaves_per_partition(partitions: int) -> int:
 
 
 class HashTree:
-    """A standalone tree of one partition and scheme. `leaf_of` assigns keys to its leaves."""
+    """A single Merkle tree, outside any `Forest`. `leaf_of` assigns keys to its leaves."""
 
     def __init__(self, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"
@@ -49,14 +49,14 @@ class HashTree:
         self.root ^= delta
 
     def sums(self, width: int, nodes: Sequence[int]) -> list[int]:
-        """Return the sums of `nodes`, which are indexes into the tree level that is `width` nodes wide."""
+        """Return the hashes of `nodes`, which are indexes into the tree level that is `width` nodes wide."""
         leaves = self.leaves
         span = len(leaves) // width
         return [reduce(xor, leaves[node * span : (node + 1) * span]) for node in nodes]
 
 
 class Forest:
-    """The trees of all partitions for one scheme, in one list of roots and one of leaves."""
+    """Holds one Merkle tree per partition for a group of buckets. All roots share one list, and all leaves another."""
 
     def __init__(self, partitions: int, leaf_count: int) -> None:
         assert leaf_count & (leaf_count - 1) == 0, "a power of two"

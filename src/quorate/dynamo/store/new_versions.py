@@ -94,7 +94,8 @@ class NewVersions:
         return result, encode_record(new), marker, previous_digest, replaces_all
 
     def _actor_of_put(self, record: Record | None, marker: int, replaced: VersionVector | None) -> tuple[Actor, int]:
-        """Choose the actor for a put, and return it with the record's new marker. A `marker` of 0 forces a new actor.
+        """Choose the id (*actor*) under which a put enters the version vector. Returns it, and the new `marker`: the
+        oldest actor that this node may reuse for the record. A `marker` of 0 forces a new actor.
 
         `replaced` covers the versions that the put replaces. None means all of them.
         """

@@ -32,7 +32,8 @@ log: Final = logging.getLogger(__name__)
 
 
 Previous = tuple[Record | None, int, int]
-"""The state of a key before a put: (the local record, its marker, its digest or `NO_PREVIOUS` if it is damaged)."""
+"""The state of a key before a put: the local record, the oldest actor id that this node may reuse for it, and its
+digest (`NO_PREVIOUS` if it is damaged)."""
 CommitCallback = Callable[[Any, bool], None]
 
 

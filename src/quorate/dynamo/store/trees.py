@@ -37,11 +37,13 @@ from quorate.storage.scans import Slice
 log: Final = logging.getLogger(__name__)
 
 TOKENS_PER_STEP_MAX: Final = 4
+"""The most operations that one step of a rebuild takes from the budget for background work."""
 STEP_BYTES_MAX: Final = 4 * MIB
 """A step of the rebuild ends after this many bytes, but reads at least one record."""
 _READ_AHEAD_BYTES: Final = MIB // 4
 STEP_PARTITIONS_MAX: Final = 16
 MOVED_BUCKETS_MAX: Final = 64
+"""If more buckets than this change trees at once, the trees are rebuilt instead of moving their records."""
 MOVED_RECORDS_MAX: Final = 1_000
 """The most records of one bucket and partition that are moved between trees in one step. If there are more, the
 partition is rebuilt instead, which can be spread over many steps."""
@@ -71,13 +73,14 @@ class Trees:
         self._partitions_to_rebuild: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
         """The partitions to rebuild, in order, each with the last storage key that its rebuild has read."""
         self._damaged: dict[bytes, None] = {}
-        """The keys of known damaged records, oldest first. Their number is limited: finding a forgotten one again only
-        causes another rebuild."""
+        """The keys of known damaged records, oldest first. Beyond `DAMAGED_KEYS_MAX` the oldest is dropped, which at
+        worst causes another rebuild when its damage is found again."""
         self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
         self._last_step_read_records = True
         """True if the last rebuild step read any records. If not, the next step bypasses the background work budget."""
         self._partitions_to_move: dict[int, None] = {}
-        """The partitions in which records have yet to be moved to the trees of another scheme."""
+        """The partitions whose trees still count some bucket's records under its former scheme (its replica
+        placement)."""
         self._former_schemes: dict[bytes, Scheme] = {}
         """Maps each bucket whose records are being moved to the scheme whose trees still hold them."""
         self.default_scheme, self.special = self._schemes()
@@ -111,7 +114,7 @@ class Trees:
         )
 
     def schemes(self) -> list[Scheme]:
-        """All schemes that buckets have, the default one first."""
+        """Return the schemes (groups of buckets with the same replicas) that have trees, starting with the default."""
         return list(self.forests)
 
     def scheme_of(self, key: bytes) -> Scheme:
@@ -281,7 +284,8 @@ class Trees:
         return f"partitions left: {len(self._partitions_to_rebuild) + len(self._partitions_to_move):,}"
 
     def _walk(self) -> float | None:
-        """Take one step of the moves and rebuilds, with as many records as the budget for background work allows."""
+        """Continue to rebuild trees and to move buckets between them, as far as the budget for background work
+        allows."""
         if self._read_only_mode.broken:
             return DISK_RETRY_MS
         granted = TOKENS_PER_STEP_MAX

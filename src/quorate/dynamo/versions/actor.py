@@ -37,9 +37,10 @@ EPOCH_MASK: Final = (1 << EPOCH_BITS) - 1
 ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
-"""A store never skips ahead beyond this epoch, whatever its clock or a peer reports, so it cannot run out of epochs."""
+"""The highest epoch to which a wall clock or a peer's report can advance a store. So it never runs out of epochs."""
 
 BIRTH_RANDOM_BITS: Final = 7
+"""The number of random low bits in a new store's first epoch (`first_epoch`)."""
 _BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS
 _UNIX_MS_2020: Final = 1_577_836_800_000
 
@@ -122,8 +123,8 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
 
 
 class EpochCounter:
-    """Hands out a node's epochs below a *ceiling*. The ceiling is stored in advance, so no epoch repeats after a
-    crash."""
+    """Issues a node's epochs in ascending order, up to a reserved limit, the *ceiling*. The ceiling is stored in
+    advance, so no epoch is issued twice after a crash."""
 
     def __init__(self, member: int, next_epoch: int) -> None:
         """`next_epoch` is the last durable ceiling, or `first_epoch` for a new store."""

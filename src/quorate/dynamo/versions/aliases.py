@@ -26,8 +26,8 @@ def alias_of(actor: int, counter: int) -> int:
 
 
 def with_aliases(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]:
-    """Return `siblings` for encoding: each has its alias as its actor, if `clock` has that alias. `clock` must be
-    sorted."""
+    """Return `siblings` as they are encoded: a sibling's actor is replaced by its alias if `clock` contains that alias.
+    `clock` must be sorted."""
     for first in clock:
         if first >= ALIAS_END:
             return siblings

@@ -26,14 +26,15 @@ EPOCHS_PER_BLOCK = 65_536
 EPOCHS_SKIPPED_MAX = 131_072
 """A store that may be a copy skips a random number of epochs up to this, so that two copies use different ones."""
 EPOCHS_MARGIN = 32_768
+"""The next block of epochs is reserved once fewer than this many are left."""
 
 
 class _StoredEpochs(msgspec.Struct, array_like=True):
     ceiling: int
     floor: int
     former_floor: int = 0
-    """The oldest usable epoch before a restore was suspected, or 0. It applies again if the peers rule out the
-    restore."""
+    """The value of `floor` before this store was suspected of being restored from a backup, or 0. It applies again if
+    the peers rule that out."""
 
 
 class Epochs:
@@ -54,6 +55,7 @@ class Epochs:
         self._ready: Callable[[], None] = lambda: None
         raw = load(engine, EPOCH_KEY)
         self.is_first_start = raw is None
+        """True if the store had no epoch counter yet."""
         if raw is None:
             self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
         else:
@@ -100,7 +102,7 @@ class Epochs:
                 self._on_failure(error)
 
     def raise_floor(self, known_epoch: int) -> int:
-        """Raise the floor, and skip all epochs that may have been used. Returns the next epoch.
+        """Stop writing under all earlier epochs, and skip any that may have been used. Returns the next epoch.
 
         Call this when the store turns out to be an old copy: a peer has seen it use `known_epoch`.
         """
@@ -130,7 +132,7 @@ class Epochs:
 
     @property
     def reserved(self) -> int:
-        """An epoch above all that this store has used."""
+        """An epoch that is higher than every epoch that this store has used."""
         return self._ceiling
 
     def _unused_epoch_above(self, ceiling: int, certain: bool) -> int:

@@ -46,7 +46,8 @@ Ended = Annotated[tuple[Hash, ...], Meta(max_length=ENDED_CEILING)]
 VALUE: Final = 0
 TOMBSTONE: Final = 1
 BLIND: Final = 1
-"""A flag in `Sibling.kind`: the put had no context. It is never set alone, because a `kind` of 1 is `TOMBSTONE`."""
+"""A flag in `Sibling.kind`: the put had no context. It must be combined with another flag, because a `kind` of exactly
+1 means `TOMBSTONE`."""
 BY_BUCKET: Final = 2
 """Added to `Sibling.kind` if the expiry comes from the bucket's TTL. It is added again each time a lower bucket TTL
 shortens the expiry, so that the shortened copy wins a merge."""
@@ -99,13 +100,14 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def stamp(self) -> tuple[int, ...]:
-        """For an edit such as APPEND: two times that order concurrent changes of its TTL
+        """For a value written by an edit such as APPEND: two timestamps that order concurrent changes of its TTL
         (`values.versions.expiry_origins.Stamp`)."""
         return self.deleted[2:] if self.kind != TOMBSTONE and len(self.deleted) == 4 else ()
 
     @property
     def hides_older(self) -> bool:
-        """True for a put with a TTL that reached no replica. Older siblings expire with it (`values.crdt.removals`)."""
+        """True for a put with a TTL that was stored while no replica was reachable. When it expires, the older siblings
+        that it could not replace expire too (`values.crdt.removals`)."""
         return self.kind != TOMBSTONE and self.deleted == HIDES_OLDER
 
     def with_origin(self, origin: tuple[int, ...], stamp: tuple[int, ...]) -> Sibling:
@@ -168,4 +170,4 @@ class Context(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 EMPTY_CONTEXT: Final = Context({}, 0)
-"""The context of a writer that has seen nothing. Its put replaces nothing, and becomes a sibling."""
+"""The context of a writer that has read no version. A put with it replaces nothing, and adds a sibling."""

@@ -43,7 +43,7 @@ class Values:
     def note_write(self, key: bytes, body: bytes) -> None:
         """Called with each record that is queued for writing."""
 
-    # A replica must have a record's pages before it stores the record.
+    # Large values are stored in pages outside their record. A replica must have the pages before it stores the record.
 
     def may_have_pages(self, body: bytes) -> bool:
         """False if the encoded record certainly refers to no pages."""
@@ -69,7 +69,7 @@ class Values:
         """Called when `theirs` is the stored record plus one write. `stored_body` is empty if none is stored."""
 
     def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
-        """Called before `theirs` is merged, if `note_next` does not apply. `mine` is the local record, or None."""
+        """Called before a full merge of the peer's record `theirs` into `mine`, the local record or None."""
 
     def note_new(self, key: bytes, record: Record) -> None:
         """Called when anti-entropy or a bootstrap stores the record of a key that was absent here."""

@@ -18,8 +18,8 @@ from typing import Final
 from quorate.dynamo.versions.record import Actor, VersionVector
 
 BLOCK: Final = 64
-"""Each put reserves a block of this many counters. It uses the first, and the next if it must be rewritten
-(`values.plain.second_round`). All counters of a block stand for the same put."""
+"""Each put reserves this many consecutive counters in the version vector. It uses the first, and takes the next if it
+must be written again (`values.plain.second_round`). All counters of a block stand for the same put."""
 
 
 def end_of_block(counter: int) -> int:

@@ -29,8 +29,8 @@ class Backups(Protocol):
         """
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
-        """Move the pause of transactions to `stage`, one of `PAUSE_STAGES`. The reply's field `needed` says whether
-        this cluster needs a pause at all."""
+        """Enter `stage`, one of the `PAUSE_STAGES` that pause transactions during a backup. The reply's field `needed`
+        says whether this cluster needs a pause at all."""
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
         """Reply with the progress of this node's latest part. While that part is being written, the reply is delayed

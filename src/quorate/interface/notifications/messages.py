@@ -15,7 +15,7 @@ Words = Annotated[list[Body], Meta(max_length=1 << 20)]
 
 
 class Changed(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A key has changed, so cached copies of it are invalid."""
+    """Reports that a key has changed, so that clients' cached copies of it are invalid."""
 
     bucket: Bucket
     key: Key
@@ -23,7 +23,7 @@ class Changed(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The id of the Redis client that changed the key, or 0."""
     event: Annotated[bytes, Meta(max_length=32)] = b""
     channels: Annotated[bytes, Meta(max_length=2)] = b""
-    """Where to publish `event`: K for the key's channel, and E for the event's."""
+    """Where to publish `event`: K for Redis's keyspace channel, and E for its keyevent channel."""
 
 
 class KeysChanged(PeerMessage, frozen=True, tag=150):

@@ -11,8 +11,8 @@ from quorate.metadata.redis_settings import RedisSettings
 
 TRACKS: Final = 1
 SUBSCRIBES: Final = 2
-"""The flags in a node's *interest*. `TRACKS`: it has clients with CLIENT TRACKING. `SUBSCRIBES`: it has subscribers to
-keyspace events."""
+"""The flags that say why a node wants reports of changed keys (its *interest*). `TRACKS`: it has clients with CLIENT
+TRACKING. `SUBSCRIBES`: it has subscribers to keyspace events."""
 
 Event = tuple[str, bytes]
 """The letter of an event's class in `notify-keyspace-events`, and the event's name."""
@@ -20,7 +20,8 @@ Event = tuple[str, bytes]
 
 class FrontEnd(Protocol):
     def set_announcing(self, announces: bool) -> None:
-        """Tell the front end whether any node wants changes announced, so that its fast paths can just read a flag."""
+        """Set whether any node wants reports of changed keys. The front end keeps this in a flag, which is cheap to
+        check."""
 
     def interest(self) -> int: ...
 

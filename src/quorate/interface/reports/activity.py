@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 TOP_MAX: Final = 32
 STEP_MS: Final = 5_000
+"""The time between two `Point`s of a node's history."""
 POINTS_MAX: Final = 720
 EVENTS_MAX: Final = 100
 

@@ -32,7 +32,7 @@ class Acceptor:
 
     @property
     def may_vote(self) -> bool:
-        """True if this node is a voter of its current ring, and remembers how it has voted."""
+        """True if the current ring lists this node as a voter, and the node has not lost the record of its votes."""
         state = self._ledger.now
         forgetful = state.doubted or state.memory in (Memory.LOST, Memory.ABSTAINING)
         return self.number in state.ring.voters and not forgetful

@@ -45,14 +45,14 @@ class Verdict(IntEnum):
     KNOWN = 1
     OLDER = 2
     FORKED = 3
-    """A different ring with the same position. The node keeps its own."""
+    """The ring has the same version as the node's own, but different contents. The node keeps its own."""
 
 
 class RingChain:
     """One member's newest ring, its votes on the next one, and its attempts to propose that one."""
 
     def __init__(self, number: int, saved: LedgerState) -> None:
-        """`saved` is the ledger as it is on disk. The caller must store a new ledger before passing it here."""
+        """`saved` is the Paxos state as it is on disk. If it is new, the caller must store it first."""
         self.number = number
         self._ledger = Ledger(saved)
         self._acceptor = Acceptor(number, self._ledger)

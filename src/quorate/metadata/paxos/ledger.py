@@ -28,8 +28,8 @@ class Memory(IntEnum):
     """The node may have forgotten votes on any ring. It does not vote until it has found the current ring
     (`recovery`)."""
     ABSTAINING = 2
-    """The node may have forgotten a vote on the next ring, but on no later one. It abstains until that ring is
-    decided."""
+    """The node may have lost its vote on the next ring, but cannot have voted on a later one. It abstains until the
+    next ring is decided."""
     RECOVERED = 3
     """The node once lost its votes, but has recovered and may vote. It becomes LOST again if it adopts a ring from
     `quorate force` that may predate the loss, because it may have voted on that ring (`voting_rights`)."""
@@ -51,8 +51,9 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promised: Ballot = NO_BALLOT
     accepted: Accepted | None = None
     younger_from: int = 0
-    """Any ring that `quorate force` derives from this version or a later one was made after this node lost its votes.
-    The node therefore cannot have forgotten a vote on it (`voting_rights`). 0 if no such version is known."""
+    """A ring version that this node reached after it lost its votes. A ring that `quorate force` derives from this
+    version or a later one is newer than the loss, so the node cannot have forgotten a vote on it (`voting_rights`). 0
+    if no such version is known."""
     doubted: bool = False
     """True if this state may have been restored from a backup, and so lack votes. The node then does not vote."""
     wiped: bool = False
@@ -77,7 +78,7 @@ class Ledger:
         self.now = saved
         self.durable = saved
         self.serial = self.durable_serial = 0
-        """How many changes `now` and `durable` each include."""
+        """The number of state changes up to `now` (`serial`), and up to `durable` (`durable_serial`)."""
 
     def change(self, state: LedgerState) -> None:
         """Make `state` the current state. It is not durable yet."""

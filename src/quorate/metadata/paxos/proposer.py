@@ -79,7 +79,7 @@ class Proposer:
         self.base = base
         self.ballot = ballot
         self.value = value
-        """The proposed ring. It is replaced if a promise reports an earlier vote."""
+        """The proposed ring. If a voter's `Promise` reports an earlier vote, the ring of that vote replaces it."""
         self.outcome: Outcome | None = None
         self._promises: dict[int, Accepted | None] = {ballot.member: own}
         self._accepting_voters: list[int] | None = None
@@ -96,7 +96,8 @@ class Proposer:
         return messages + self._promised()
 
     def on_reply(self, sender: int, reply: Reply) -> list[Outgoing]:
-        """Handle a reply, unless late or repeated, and return the messages to send. Check `outcome` afterwards."""
+        """Handle a voter's reply, and return the messages to send. Late and duplicate replies are ignored. Check
+        `outcome` afterwards."""
         if self.outcome is not None or sender not in self.base.voters or reply.ballot != self.ballot:
             return []
         if reply.base != self.base.id:

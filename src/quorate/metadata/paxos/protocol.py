@@ -77,7 +77,8 @@ class RingValue(_Value, frozen=True):
 
 
 class Ballot(_Value, frozen=True, order=True):
-    """Identifies one attempt. Ballots are ordered by round, and then by the proposer's member number."""
+    """Identifies one attempt to decide a ring. Ballots are ordered by round, and then by the proposer's member
+    number."""
 
     round: Count
     member: Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
@@ -133,9 +134,9 @@ class Reason(IntEnum):
     OUTBID = 0
     """The voter has promised a higher ballot, given in `promised`, or has just rebooted."""
     BEHIND = 1
-    """The voter does not know the base ring yet."""
+    """The voter has not yet received the ring that the proposal builds on."""
     OUTDATED = 2
-    """The voter knows a ring that is newer than the base, given in `ring`."""
+    """The voter has a newer ring than the one that the proposal builds on, and sends it in `ring`."""
     ABSTAINS = 3
     """The node is not among the base ring's voters, or may have forgotten how it voted on that ring's successor."""
     FORKED = 4

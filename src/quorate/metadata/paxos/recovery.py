@@ -106,7 +106,7 @@ class RecoveryRound:
 
     @property
     def has_intact_voter(self) -> bool:
-        """True if a voter that still has its data has answered. This node then no longer counts as wiped."""
+        """True if a voter that has not lost its data has answered. The caller may then clear `LedgerState.wiped`."""
         return bool(self._blank_voters or self._quiet_voters or self._lost_voters)
 
     @property
@@ -116,5 +116,6 @@ class RecoveryRound:
 
     @property
     def all_are_quiet(self) -> bool:
-        """True if all other voters have answered as quiet: they are at `base`, and know of no vote on its successor."""
+        """True if all other voters have answered that their ring is `base`, and that they know of no vote on the
+        next."""
         return len(self._quiet_voters) == len(self._other_voters)

@@ -52,8 +52,8 @@ def state_after_adoption(state: LedgerState, ring: RingValue) -> LedgerState:
 
 
 def forced(state: LedgerState, ring: RingValue) -> LedgerState:
-    """Return the Paxos state after this member forces `ring`. The ring is new, so the member has no votes on it to
-    forget."""
+    """Return the Paxos state after `quorate force` has made `ring` on this member. The ring is new, so the member
+    cannot have forgotten a vote on it."""
     memory = Memory(state.memory)
     return LedgerState(ring, memory) if memory is Memory.WHOLE else state_after_forced_recovery(ring)
 

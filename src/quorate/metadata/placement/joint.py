@@ -48,14 +48,16 @@ Lists = PreferenceLists | CombinedLists
 
 
 class JointPlacement(msgspec.Struct, frozen=True, gc=False):
-    """The members that serve one partition, for one scheme and ring version, as seen from one region."""
+    """The replicas and fallbacks of one partition, for one group of buckets and one ring version, as seen from one
+    region."""
 
     read_replicas: tuple[int, ...]
     """The replicas that are read, in order of preference."""
     sides: tuple[tuple[int, ...], ...]
-    """The replicas before and after the plan, or a single side if they are the same. A write needs W of each."""
+    """The replicas before and after the plan, or one group if they are the same. A write needs W acknowledgements from
+    each group."""
     write_replicas: tuple[int, ...]
-    """The replicas that are written: `read_replicas`, followed by those of the other side."""
+    """The replicas that receive writes: `read_replicas`, followed during a plan by the other old or new replicas."""
     fallbacks: tuple[int, ...]
     """All other members of the region, in their order as fallbacks. Joining and leaving members come last."""
     far: tuple[tuple[int, ...], ...] = ()
@@ -75,12 +77,12 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
     """During a plan, if this region will keep non-voting copies: (the members to copy from, the members that keep
     them)."""
     first_sides: tuple[tuple[int, ...], ...] = ()
-    """The replicas in the bucket's first region, for each side, starting with the side that is read. Empty unless
-    several regions store the partition."""
+    """The replicas in the bucket's first region, before and after the plan. The group that reads use comes first. Empty
+    unless several regions store the partition."""
 
     @property
     def bootstrap(self) -> Change:
-        """A pair: the members from which this region copies the partition, and its holders after the plan."""
+        """The members from which this region copies the partition, and the members that store it after the plan."""
         return self.copy_change or (self.sides[0], self.sides[-1])
 
     @property
@@ -192,13 +194,14 @@ class JointPlacements:
         )
 
     def _kept_after(self, scheme: Scheme) -> list[str]:
-        """Return the regions that store these buckets after the plan; only the first, if one quorum spans them all."""
+        """Return the regions that store the buckets of `scheme` after the plan. If one quorum spans those regions,
+        return only the first."""
         kept = regions_kept(scheme)[1]
         regions = self._after.storing_regions(counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _regions_giving_up(self, scheme: Scheme) -> list[str]:
-        """Return the regions from which the new first region must copy these buckets.
+        """Return the regions from which the first region after the plan must copy the buckets of `scheme`.
 
         They are the regions that stop storing the buckets, and a region that stops being first.
         """

@@ -160,10 +160,10 @@ class CombinedLists:
 
 
 class RegionalLists:
-    """The preference lists of each region on one side of a plan, built on first use."""
+    """The preference lists of each region, either before or after a ring change. They are built on first use."""
 
     def __init__(self, ring: Ring | Side, regions: Sequence[str]) -> None:
-        """`regions` comes from `regions_of`, and may include regions that exist only on the other side."""
+        """`regions` comes from `regions_of`. During a ring change, it may include regions that `ring` lacks."""
         self._ring = ring
         self._regions = regions
         self._sizes = sizes_of(ring)
@@ -171,7 +171,7 @@ class RegionalLists:
         self._storing_cache: dict[tuple[int, int], list[str]] = {}
 
     def of(self, region: str) -> PreferenceLists:
-        """Return the preference lists of `region`, which must exist on this side."""
+        """Return the preference lists of `region`, which must have members in this ring."""
         found = self._lists.get(region)
         if found is None:
             found = self._lists[region] = PreferenceLists(in_region(self._ring, region))

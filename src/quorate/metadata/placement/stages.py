@@ -22,6 +22,7 @@ FORCED_VERSIONS = 1 << 20
 """`quorate force` raises the ring version by this much, so that it exceeds any version that the lost members may have
 reached on their own. At one change a minute, they would need two years to catch up."""
 LONG_AGO_MS = 1
+"""A Unix time in the distant past, for departures that no waiting period should apply to. 0 would mean "not set"."""
 
 
 def check_steady(ring: StagedRing) -> None:
@@ -47,8 +48,8 @@ def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> S
 
 
 def with_connect_stage(ring: StagedRing) -> StagedRing:
-    """Given the first ring of a plan, return it in the stage CONNECT if the plan adds members. Otherwise return it as
-    is."""
+    """Set the first ring of a plan to the stage CONNECT if the plan adds members. Otherwise return the ring
+    unchanged."""
     transition = ring.transition
     if transition is None or not transition.joining:
         return ring

@@ -212,7 +212,7 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
             "new plan"
         )
     joint = begin(ring, plan.id, plan.after, plan.stopped)
-    # A plan that changes no replica, for any possible n, needs no transition: return its final ring immediately.
+    # If no partition's replicas change for any possible n, no data moves. The plan then skips its stages.
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
         return joint

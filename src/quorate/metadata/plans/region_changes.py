@@ -1,4 +1,5 @@
-"""Checks and describes a ring change's effect on regions: which join or leave, and which buckets are left with none."""
+"""Checks and describes the effect of a ring change on regions: which regions join or leave, and which buckets would no
+longer be stored in any."""
 
 from __future__ import annotations
 

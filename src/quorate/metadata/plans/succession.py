@@ -32,7 +32,7 @@ from quorate.metadata.plans.region_changes import is_renaming, with_deciding_reg
 from quorate.metadata.workers import by_host
 
 PLAN_RUNNING_TEXT = "n, r and w cannot be changed while plan"
-"""The start of the error for a change that has to wait for the current plan."""
+"""The first words of the error message for a change that must wait until the running plan has ended."""
 
 
 MemberPlanner = Callable[[Sequence[Quorum]], Plan]
@@ -46,7 +46,8 @@ def hosts_of(members: Sequence[Member]) -> int:
 
 
 def plan_with_copies(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
-    """Return the plan that `wished` builds, and the bucket properties that apply after it. Raises `CallerError`.
+    """Return the plan that the function `wished` builds, and the bucket properties that apply after it. Raises
+    `CallerError`.
 
     If the plan adds enough hosts to raise the default n, it is built again with the higher n.
     """

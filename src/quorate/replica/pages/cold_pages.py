@@ -60,8 +60,8 @@ class ColdPages:
         )
 
     def requested_rows(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
-        """Return the uncached rows of the pages `ids`. If `with_ends` is set, include the first and the last page of
-        each level below them."""
+        """Return the engine's rows for the pages `ids` that are not cached. With `with_ends`, also descend to the first
+        and the last page of each level below them."""
         cold: list[Row] = []
         for page in ids:
             cold += (own := self._store.cold_rows(key, page))

@@ -22,11 +22,11 @@ _ENTRY_BYTES: Final = 150
 _PAGE_BYTES: Final = 110
 """Python's memory overhead for one log entry (`_ENTRY_BYTES`), and for each page in it."""
 _BUSY_WRITES: Final = 4
-"""A key's page changes are logged once it has had this many writes in one round. With fewer, a log would save
-little."""
+"""A key's page changes are logged once it has had this many writes since the logs were last emptied. With fewer, a log
+would save little."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
-"""The logs' memory limit for this node's own writes. The rest is reserved for entries from peers, where logging saves
-more work."""
+"""How much of the page logs' memory this node's own writes may use. The rest is reserved for entries from peers, for
+which logging saves more work."""
 _number: Final = attrgetter("number")
 
 
@@ -44,7 +44,7 @@ class PageLogs:
         """The number of the next entry. It is 0 until the stored entries are loaded."""
         self.size_bytes = 0
         self._writes: dict[bytes, int] = {}
-        """For each storage key, how many writes this node has coordinated in the current round."""
+        """For each storage key, how many writes this node has coordinated since `begin_round`."""
 
     def load(self, engine: Engine) -> None:
         """Read all stored entries. Raises `StorageError`."""
@@ -92,8 +92,8 @@ class PageLogs:
             log.use(root)
 
     def need(self, key: bytes, roots: Iterable[bytes]) -> None:
-        """Mark the logged pages among `roots` as `needed`. Unlike `PageLog.use`, this also marks pages whose log
-        entries are not due for removal yet."""
+        """Mark the logged pages among `roots` as `needed`, so that they are stored before their log entries are
+        removed. Unlike `PageLog.use`, this also marks pages whose log entries are not due for removal yet."""
         log = self.by_key.get(key)
         if log is not None:
             for root in roots:

@@ -34,7 +34,8 @@ _Reply = Callable[[Failure | None], None]
 
 
 class Selector:
-    """Runs one selection at a time for each key, and queues the others."""
+    """Builds filtered copies (*selections*) of large collections: one at a time for each key, while the others
+    queue."""
 
     def __init__(
         self,
@@ -52,7 +53,8 @@ class Selector:
         """The queue of each storage key. Its first request is running, and the others can usually reuse the result."""
 
     def select(self, wanted: LongSelection, reply: _Reply) -> None:
-        """Make the selection, add it to `wanted.pages`, and call `reply` with None or a failure."""
+        """Build the filtered copy that `wanted` describes, add it to `wanted.pages`, and call `reply` with None or a
+        failure."""
         key = wanted.pages.key
         waiting = self._waiting.get(key)
         if waiting is not None and len(waiting) < CHANGES_WAITING_MAX:
@@ -120,7 +122,7 @@ class Selector:
                 pages.fetched, pages.fetched_bytes = {}, 0
                 await pause(self._ports, 0)
             else:
-                pages.misses = 0  # Without this, each fetch would prefetch more and more pages.
+                pages.misses = 0  # Reset the count, or each fetch would prefetch more and more pages.
                 if failure := await self._fetch(pages, missing.ids):
                     return failure
         self._store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])

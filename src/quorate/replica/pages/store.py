@@ -52,19 +52,21 @@ _CACHED_PAGE_BYTES: Final = 300
 """The memory that Python needs for a cache entry, in addition to the page."""
 _YOUNG_ROWS_MAX: Final = 8_192
 _URGENT: Final = 1 << 62
-"""A value for `PageStore.written` that makes the collector check the key's pages soon."""
+"""A huge byte count for `PageStore.written`, which makes the garbage collector check the key's pages soon."""
 _WAITS_MAX: Final = 4
+"""How many times `PageStore.fetched` waits for a record's missing pages before it gives up."""
 _WARMED_PAGES_MAX: Final = 1_024
 _MERGE_HOLDER: Final = -1
 _LAST_MERGE_HOLDER: Final = -2
-"""The holder numbers of a running multi-step merge (`_MERGE_HOLDER`), and of the last finished one
-(`_LAST_MERGE_HOLDER`)."""
+"""The numbers under which merges protect their pages from garbage collection (`PageStore.hold`): `_MERGE_HOLDER` for a
+running merge, and `_LAST_MERGE_HOLDER` for the last finished one."""
 SELECTION_HOLDER: Final = -3
 _LAST_SELECTION_HOLDER: Final = -4
-"""The holder numbers of filtered copies of a collection (`values.pages.selections`): in progress, and finished."""
+"""The numbers under which filtered copies of a collection (`values.pages.selections`) protect their pages from garbage
+collection: `SELECTION_HOLDER` while one is being built, and `_LAST_SELECTION_HOLDER` afterwards."""
 CONFLICT: Final = -5
-"""The highest holder number for the scans that compute replies to conflicting puts. They also use lower numbers
-(`conflicts`)."""
+"""The scans that answer conflicting puts protect their pages from garbage collection under this number, and under the
+next lower ones (`conflicts`)."""
 
 
 class Guard:
@@ -259,7 +261,7 @@ class PageStore:
         return missing
 
     def _note_stored(self, key: bytes, roots: list[bytes]) -> None:
-        # Keep only the last two roots: those of the members' trees, which a record lists after any other trees.
+        # Keep only the last two roots. They belong to the trees of the collection's members, which a record lists last.
         self._last_roots[key] = roots[-2:]
         if len(self._last_roots) > PAGED_KEYS_NOTED_MAX:
             self._last_roots.clear()
@@ -281,7 +283,8 @@ class PageStore:
             self._note_stored(key, roots)
 
     def missing_pages_error(self, key: bytes, body: bytes) -> PagesMissing | None:
-        """The error that `require` or `require_short_merge` would raise for an encoded record, or None."""
+        """Return why the encoded record `body` cannot be merged now: its pages are missing, or the merge would take too
+        long. Returns None if it can be merged."""
         if not may_be_paged(body):
             return None
         try:
@@ -423,7 +426,8 @@ class PageStore:
         return sum(map(len, made))
 
     def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
-        """Protect the trees `roots` for `PAGES_STAGED_MS`, and release those that `holder` protected before."""
+        """Protect the trees `roots` from garbage collection for `PAGES_STAGED_MS`. `holder` identifies the work that
+        needs them, and any trees that it protected before are released."""
         holders = self._holders(key)
         holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
         self._held_trees.pop(key, None)

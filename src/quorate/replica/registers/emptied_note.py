@@ -16,18 +16,19 @@ from quorate.storage.documents import load_number, save_number
 
 EMPTIED_KEY: Final = b"emptied"
 NOT_KNOWN: Final = COUNT_MAX
+"""Stands for the ring version of a disk loss while that version is unknown. It is higher than any real one."""
 
 
 class EmptiedNote:
     def __init__(self, engine: Engine, view: NodeView) -> None:
-        """Load the note, if there is one. Raises `StorageError`."""
+        """Load the stored note that this node has lost its disk, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view
         self.version = self._stored = load_number(engine, EMPTIED_KEY, NOT_KNOWN) or 0
-        """A ring version by which the disk had been lost, or 0 if there is no note. The note does not cover buckets
-        whose contents were replaced in a later version."""
+        """A ring version by which this node had lost its disk, or 0 if no loss is recorded. The loss does not affect
+        buckets whose contents were replaced in a later version."""
         self.buckets: frozenset[bytes] | None = None
-        """The names of the buckets that the note covers; None means all."""
+        """The buckets on whose keys this node must not vote after the loss of its disk; None means all."""
         self.notice = ""
         """The warning in `quorate status` if transactions could be half-applied; otherwise empty."""
         self.affects_live_keys = False
@@ -43,14 +44,15 @@ class EmptiedNote:
         self.version = NOT_KNOWN
 
     def covers(self, key: bytes) -> bool:
-        """True if the note forbids this node to vote on the `conflicts=none` key with this storage key."""
+        """True if this node must not vote on the `conflicts=none` storage key `key`, because it has lost its disk."""
         bucket = bucket_of_storage_key(key)
         if not self.version or bucket_epoch_of(bucket) > self.version:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
     def bars_plan(self) -> bool:
-        """True if the running ring change must wait, as it would let new replicas serve keys that this note blocks."""
+        """True if the running ring change must wait, because new replicas would serve keys affected by the lost
+        disk."""
         view, metadata = self._view, self._view.metadata
         plan = view.ring.transition
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:

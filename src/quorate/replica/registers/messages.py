@@ -27,10 +27,12 @@ class Entry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """An entry in a replica group's log: the records that the leader wrote in one iteration of its event loop."""
 
     ballot: Ballot
-    """The leader's term, with the entry's number as `step`. Each of the records carries this ballot too."""
+    """Identifies the entry: the leader's term, with the entry's number in the field `step`. Each of the records carries
+    this ballot too."""
     records: dict[StorageKey, Body]
     needs_sync: bool = False
-    """True if the entry must be synced before it is applied, even in a group whose majority is all its voters."""
+    """True if the entry must always be synced to disk before it is applied. Otherwise the sync may be skipped in a
+    group so small that a majority needs all its voters."""
     has_transaction: bool = False
     """True if the entry has writes of a multi-key transaction. Such entries wait while a backup pauses transactions."""
 
@@ -78,7 +80,8 @@ class Promise(GroupMessage, frozen=True, tag=201):
 
 
 class Accept(GroupMessage, frozen=True, tag=202):
-    """Gives a voter the leader's entries after `previous`. Without entries, it confirms that the sender still leads."""
+    """Sends a voter the leader's log entries after the entry `previous`. Without entries, it checks that the
+    sender is still the leader."""
 
     term: Ballot
     serial: Count
@@ -92,7 +95,7 @@ class Accept(GroupMessage, frozen=True, tag=202):
     applies: bool = False
     """True if the voter must first apply the entries up to `stable`."""
     term_ends: Annotated[tuple[Ballot, ...], Meta(max_length=TERM_ENDS_MAX)] = ()
-    """The leader's `Tail.term_ends`, if the voter may have to skip entries."""
+    """The last entry of each recent term (`Tail.term_ends`). It is sent only if the voter may have to skip entries."""
     early_replies: Annotated[tuple[ForwardReply, ...], Meta(max_length=REPLIES_MAX)] = ()
     """Replies to the requests that the voter forwarded to the leader. They are valid only if the voter accepts this
     message."""
@@ -136,7 +139,8 @@ class Hurry(GroupMessage, frozen=True, tag=204):
 
 
 class Drained(GroupMessage, frozen=True, tag=205):
-    """Answers a `Hurry`: the group has handed over all the keys that the running ring change moves to other groups."""
+    """Answers a `Hurry`: the replica group has handed over all keys that the running ring change moves to other
+    groups."""
 
     is_light = True
 

@@ -39,7 +39,7 @@ from quorate.values.transactions.intents import has_commit_record
 
 
 class Held:
-    """This node's copy of a register, both encoded and decoded. `register` is None if the key is absent."""
+    """This node's record of a `conflicts=none` key, encoded and decoded. `register` is None if the key is absent."""
 
     __slots__ = ("ballot", "body", "digest", "marker", "register")
 
@@ -61,7 +61,8 @@ _DECODED_ENTRY_BYTES: Final = 512
 
 
 class RegisterStore:
-    """Reads and writes this node's registers, and tracks their pending syncs and open transactions."""
+    """Reads and writes the records of `conflicts=none` keys (*registers*), and tracks their pending syncs and open
+    transactions."""
 
     def __init__(
         self,
@@ -80,8 +81,8 @@ class RegisterStore:
         self._pages = pages
         self._recent = recent
         self._decoded: dict[bytes, tuple[bytes, Register]] = {}
-        """Caches recent registers by storage key, encoded and decoded, so a transaction's second write need not
-        decode."""
+        """Caches recently used records by storage key, both encoded and decoded. A transaction writes each key twice,
+        and the second write then need not decode it."""
         self._older: dict[bytes, tuple[bytes, Register]] = {}
         """The older part of the `_decoded` cache. It is evicted entry by entry, because freeing it in one go would take
         milliseconds."""
@@ -106,7 +107,8 @@ class RegisterStore:
         """Called with each key whose record is found damaged. May raise `StorageError`."""
 
     def held(self, key: bytes) -> Held:
-        """Return the local copy of a key, after writing it if it is queued. Raises `StorageError`, `DamagedRecord`."""
+        """Return the local record of a key, after flushing any queued write of it. Raises `StorageError`,
+        `DamagedRecord`."""
         self._commits.write_if_queued(key)
         return self.stored(key)
 
@@ -147,7 +149,8 @@ class RegisterStore:
                 self.on_watched(key)
 
     def _replaced_by(self, key: bytes, register: Register) -> tuple[int, tuple[int, ...]] | None:
-        """The digest and operation ids of the stored record, or None if `register` is not later than that."""
+        """Return the digest and operation ids of the stored record that `register` will replace. Returns None if
+        `register` is not newer than the stored record."""
         try:
             stored = self._records.read(key)
             if stored is None:

@@ -23,11 +23,11 @@ TRACES_KEY: Final = b"traced buckets"
 
 class TracedBuckets:
     def __init__(self, engine: Engine, commits: CommitQueue, view: NodeView) -> None:
-        """Load the stored notes. Raises `StorageError`."""
+        """Load the stored list of buckets that have had multi-key transactions. Raises `StorageError`."""
         self._commits = commits
         self._view = view
         stored = engine.get(Space.META, TRACES_KEY)
-        # If the notes are damaged, assume that every bucket has had transactions.
+        # If the stored list is damaged, assume that every bucket has had transactions.
         found = Traces() if stored is None else Traces({}, view.version + 1)
         if stored is not None and (document := opened(stored)) is not None:
             found = msgspec.msgpack.decode(document, type=Traces)
@@ -47,7 +47,8 @@ class TracedBuckets:
         return bool(self.traces().buckets or self._all_before)
 
     def note(self, key: bytes, trace: int) -> None:
-        """Note the bucket of `key`, whose record is being stored with this trace."""
+        """Record that the bucket of `key` has had a multi-key transaction. `trace` is the flag in the key's new
+        record."""
         bucket = key[3 : 3 + key[2]]
         known = self._buckets.get(bucket, 0)
         if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:

@@ -61,7 +61,7 @@ def siblings_in(body: bytes) -> list[Sibling]:
 
 
 def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
-    """The deduplication entries for the operations that `new` lists as ended, and `old` did not.
+    """Return a deduplication entry for each write that the record `new` lists as replaced, and `old` did not.
 
     An entry uses the full id if `old` has it, because 40-bit names would collide among all the writes to a busy key.
     """
@@ -106,7 +106,8 @@ def attempts_in_doubt(record: Record) -> list[Sibling]:
     unlisted = [one for one in later if not has_ended(record, one.operation)]
     if len(unlisted) == len(later):
         return later
-    # An attempt is still in doubt if readers see it, which happens if only a last-write-wins loser lists it as ended.
+    # A retry that is listed as replaced still counts if readers can see it. That happens if the only sibling that lists
+    # it has lost under last-write-wins.
     shown = {one.operation for one in representatives(siblings)}
     return [one for one in later if one in unlisted or one.operation in shown]
 
@@ -158,7 +159,7 @@ def _with_ended_names(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
     names = [name for name in names if name not in ended]
     if names and is_time(ended[-1]):
-        names.append(ended[-1])  # The time of the last retry must stay last (`values.versions.retention`).
+        names.append(ended[-1])  # The entry with the last retry's time must stay last (`values.versions.retention`).
     return replace(sibling, ended=(*ended, *names))
 
 

@@ -28,7 +28,7 @@ ENTRY_ROWS: Final = b"\xffe"
 """The prefix of an entry's row. The key's hash and the operation id follow. The first byte, 0xff, makes backups include
 the row."""
 IN_DOUBT: Final = b"attempts_in_doubt "
-"""The prefix of a row that lists a storage key as having in-doubt attempts."""
+"""The prefix of the rows that list the keys with a retry whose write may already have been replaced."""
 
 _NAME: Final = struct.Struct(">QQ")
 _WRITE: Final = struct.Struct(">QQQ")
@@ -39,7 +39,7 @@ def _row(key: bytes, operation: int) -> bytes:
 
 
 def rows_of(key: bytes, operation: int) -> tuple[bytes, bytes]:
-    """The rows that may hold an entry for `operation`."""
+    """Return the two keys under which an entry for `operation` may be stored: by its id, and by the id's hash."""
     return _row(key, operation), _row(key, name_of_operation(operation))
 
 

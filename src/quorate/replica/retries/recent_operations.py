@@ -33,9 +33,9 @@ from quorate.values.versions.attempts import has_ended, is_derived
 from quorate.values.versions.contexts import context_of
 
 GENERATION_ENTRIES_MAX: Final = 32_768
-"""The size of each of the two tables. Together they take about 7 MB."""
+"""The most entries in the newer table of operation ids, and in the older. Together they take about 7 MB."""
 
-_hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # With `int`, compiled code would convert each hash twice.
+_hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # Typed `Any`, or mypyc would convert each hash twice.
 _DELETE: Final = 1
 _UNLISTED: Final = 2
 """Sentinels that are stored instead of a value's digest. `_DELETE` marks a delete. `_UNLISTED` marks a write whose id
@@ -84,8 +84,8 @@ class RecentOperations:
             self._note_gap(key)
 
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
-        """Remember the ids in a register's new state. `operations` is its new list of ids, and `listed` its previous
-        one."""
+        """Remember the operation ids in the new `record` of a `conflicts=none` key. `operations` is the key's new list
+        of recent ids, and `listed` its previous list."""
         if len(operations) == REGISTER_OPERATIONS_MAX:
             if operations[0] in listed:
                 self.note_unlisted(key, listed[: listed.index(operations[0])])
@@ -118,7 +118,7 @@ class RecentOperations:
         return found
 
     def has_proposed(self, key: bytes, request: PutRequest) -> bool:
-        """True if this node has stored a register with the same write: the same id and the same value."""
+        """True if this node has stored a write to this `conflicts=none` key with the id and the value of `request`."""
         found = self._value_digest(key, request.operation)
         return found < 0 and -found == _digest(request.value, request.delete)
 

@@ -1,4 +1,4 @@
-"""Lists the keys that may need garbage collection, so that the sweep need not read the others. Its rows are:
+"""Lists the keys that may need garbage collection, so that its periodic *sweep* reads no others. The stored rows are:
 
     "due key "    storage key          the next sweep examines this key
     "due timer "  time  storage key    the key becomes due when the collector's horizon reaches this time

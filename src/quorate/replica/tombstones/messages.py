@@ -33,7 +33,8 @@ def check_stamp(checks: Checks, stamp: int) -> None:
 
 
 class CollectReply(PeerReply, frozen=True, tag=26):
-    """Lists the indexes of the `entries` that the member has confirmed (`CollectAsk`) or removed (`Collect`)."""
+    """Lists the positions in the request's `entries` of the records that the member has confirmed (`CollectAsk`) or
+    purged (`Collect`)."""
 
     places: Places
     latest_ms: Count = 0

@@ -1,4 +1,4 @@
-"""Stamps, by which a store finds out that it has missed a garbage collection (*collection*) of tombstones.
+"""Lets a store detect that it has missed a garbage collection of tombstones, called a *collection* below.
 
 A store restored from a backup may hold deleted values whose tombstones are gone elsewhere. To detect this, each
 collection has a *stamp*, a number that grows within a partition, and each store keeps two for each partition:
@@ -23,7 +23,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 Stamps = tuple[int, int]
-"""The stamps (confirmed, collected) of one partition; 0 means none."""
+"""Identifies two garbage collections of one partition: the latest that this store has agreed to (`confirmed`), and the
+latest that it knows of (`collected`). 0 means none."""
 
 NONE: Stamps = (0, 0)
 
