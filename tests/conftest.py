@@ -211,7 +211,7 @@ class NodeProcess:
 class Cluster:
     """A cluster of real processes on loopback. Nodes are numbered from 1.
 
-    Requests to a `patient` one outlast a stall of the machine. Use it unless the default time limit is under test.
+    `patient` lengthens the request timeout, to survive a stalled test machine. Set it unless timeouts are under test.
     """
 
     def __init__(self, plan: LocalCluster, patient: bool = False) -> None:
@@ -315,10 +315,9 @@ _base_port_locks: list[BinaryIO] = []
 
 
 def plan_on_free_ports(path: Path, **options: Any) -> LocalCluster:
-    """A plan for a new cluster on ports that are free now, and that no other test process will use.
+    """Return the layout of a new cluster, on free ports that are locked against other test processes.
 
-    Free is not enough: another process may choose the same ports before the nodes have bound them, or while they are
-    being restarted.
+    Without the lock, another process could take the ports before the nodes bind them, or while they restart.
     """
     for base, lock in locked_blocks():
         try:
@@ -334,7 +333,7 @@ def plan_on_free_ports(path: Path, **options: Any) -> LocalCluster:
 
 
 def free_base_port() -> int:
-    """A base port for `quorate up` whose ports are free now, and stay this process's own for a while."""
+    """Return a free base port for `quorate up`. Its ports stay locked until `BLOCKS_MAX` later calls have been made."""
     with tempfile.TemporaryDirectory() as folder:
         plan = plan_on_free_ports(Path(folder) / "x", nodes=3, partitions=16)
     _base_port_locks.append(_port_locks.pop(plan.path))
@@ -344,7 +343,7 @@ def free_base_port() -> int:
 
 
 def clusters(path: Path) -> Iterator[MakeCluster]:
-    """Makes clusters under `path`; closes all of them."""
+    """Yield a function that starts clusters under `path`, and close all of them on exit."""
     made: list[Cluster] = []
 
     def make(nodes: int = 3, engine: str = "rocksdb", password: str | None = None, patient: bool = False) -> Cluster:

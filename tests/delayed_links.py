@@ -76,7 +76,7 @@ class DelayedLinks:
         self._loop.close()
 
     def to(self, address: str, one_way_ms: float, port: int = 0) -> str:
-        """The address of the near end of a new line to `address`."""
+        """Return a new loopback address that forwards to `address`, with a delay of `one_way_ms` in each direction."""
         return asyncio.run_coroutine_threadsafe(self._listen(address, one_way_ms / 1000, port), self._loop).result(10)
 
     async def _listen(self, address: str, delay_s: float, port: int) -> str:

@@ -40,10 +40,10 @@ def pin_sample_seed() -> str:
 
 
 def beyond_the_sample(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
-    """The cases of sampled tables that are left to the slow tier.
+    """Yield the parametrized cases that are not in this run's sample, and so run only in the slow tier.
 
-    The marker `sample(n)` keeps n cases. In tests/guarantees nearly every case builds its own cluster, so a table there
-    keeps one, unless it is marked `every_case`.
+    The marker `sample(n)` keeps n cases of a test. In tests/guarantees nearly every case builds its own cluster, so a
+    test there keeps one, unless it is marked `every_case`.
     """
     tables = defaultdict(list)
     for item in items:

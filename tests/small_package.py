@@ -1,4 +1,4 @@
-"""A package that chooses between its builds as `quorate` does, and has one hot module."""
+"""A tiny package with one compilable module, which loads its compiled build or its sources as `quorate` does."""
 
 from __future__ import annotations
 

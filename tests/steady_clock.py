@@ -1,6 +1,6 @@
-"""A clock that stops while this process does, for tests of the clients against servers in the same process.
+"""A clock that pauses while this process is stalled, for tests of the clients against servers in the same process.
 
-Limits pass as usual, so a test can use the default ones. But a stall of the machine uses up at most `STEP_MAX_S` of
+Timeouts expire as usual, so a test can use the default ones. But a stall of the machine uses up at most `STEP_MAX_S` of
 them. The clients read this clock, and their sockets, queues and pauses wait by it, as do all event loops.
 
 Rejected: replacing `time.monotonic`. A module that is imported during the test would keep the replacement.
@@ -46,7 +46,7 @@ class SteadyClock:
             return self._read_s - self._lost_s
 
     def parts_of(self, seconds: float) -> Iterator[float]:
-        """Real times to wait for, one after the other, until `seconds` have passed on this clock."""
+        """Yield real durations to sleep for, until `seconds` have passed on this clock."""
         ends_s = self.monotonic() + seconds
         while (left_s := ends_s - self.monotonic()) > 0:
             yield left_s

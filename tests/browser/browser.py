@@ -101,7 +101,7 @@ class Page:
         self.until(pressed, f"{element_id} could be pressed")
 
     def until_listed(self, holds: Callable[[], Any], what: str) -> None:
-        """Wait until `holds()` is true of the key list. Clicks for more keys if a busy machine ends the search
+        """Wait until `holds()` is true, and keep clicking the key list's "more" button: a slow search may stop
         early."""
         more = "const more = document.getElementById('keys-more'); if (!more.hidden) more.click()"
         self.until(lambda: holds() or self.driver.execute_script(more), what)

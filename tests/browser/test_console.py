@@ -428,7 +428,9 @@ def test_bucket_properties_can_be_changed_in_the_console(page: Page, node: Clust
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1920, "light")])
-def test_every_view_takes_the_width_of_the_window(page: Page, client: Any, width: int, scheme: str) -> None:
+def test_every_console_view_fills_the_window_without_horizontal_scrolling(
+    page: Page, client: Any, width: int, scheme: str
+) -> None:
     client.hset("carts:" + "long" * 50, "field", "value" * 100)
     page.resize(width, 800, scheme)
     page.open_key("carts", "long" * 50)

@@ -10,7 +10,7 @@ from quorate_testing.sim.machine.disk import Disk, SimEngine
 
 
 class SimulatedEngines:
-    """A simulated disk, on which one process runs after another."""
+    """Opens engines on one simulated disk, each in a new simulated process."""
 
     kind = "sim"
 

@@ -271,7 +271,7 @@ def test_the_time_of_a_peers_last_message_is_recorded(network: Network) -> None:
     assert transports[2].heard_ms(1) == -inf
 
 
-def test_a_stopped_peer_is_disconnected_and_comes_back(network: Network) -> None:
+def test_a_stopped_peer_is_disconnected_and_reconnects_when_it_restarts(network: Network) -> None:
     transports = connect(network, 1, 2, 3)
     for stopped in (1, 2, 3):
         others = [number for number in (1, 2, 3) if number != stopped]

@@ -162,7 +162,7 @@ def messages_sent(cluster: SmallCluster, coordinator: int) -> int:
 
 
 @pytest.mark.slow
-def test_slow_or_overloaded_replicas_add_less_than_a_tenth_more_messages() -> None:
+def test_retries_to_slow_or_overloaded_replicas_add_at_most_10_percent_more_messages() -> None:
     for shedding in (False, True):
         cluster = SmallCluster(size=5)
         write_replicas, _ = cluster.preference_list(b"k")
@@ -205,7 +205,7 @@ def test_requests_that_a_coordinator_sheds_are_not_forwarded_to_all_other_nodes(
 
 
 @pytest.mark.slow
-def test_a_put_that_a_full_hint_store_refuses_is_not_tried_elsewhere() -> None:
+def test_full_hint_stores_cause_no_storm_of_put_retries() -> None:
     cluster = SmallCluster(size=5, options=NodeOptions(hints_bytes_max=10))
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for number in (write_replicas[1], write_replicas[2]):

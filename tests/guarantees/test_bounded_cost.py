@@ -102,7 +102,7 @@ def test_a_damaged_record_hides_no_key_and_ends_no_listing() -> None:
     assert sorted(chain(*pages(cluster, 7))) == sorted(b"k%d" % index for index in range(20))
 
 
-# --- A put that would make a record too large to send is refused. Larger records from merges still travel.
+# --- A put that would make a record too large to send is refused. Merged records above that limit still replicate.
 
 
 LARGE = b"v" * (8 * MIB - 10)

@@ -79,7 +79,7 @@ def test_a_removal_keeps_an_item_version_that_only_the_other_side_of_a_partition
     assert cluster.everywhere("HGET b:k eggs") == b"2"
 
 
-def test_a_batch_of_removals_refuses_only_those_whose_target_is_unknown() -> None:
+def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_it_lacks() -> None:
     cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HSET b:k milk 1")
     cluster.split(0)
@@ -147,7 +147,7 @@ def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: C
     assert any(cluster.bodies(KEY)) == bool(left)
 
 
-def test_persist_keeps_the_siblings_of_a_put_that_reached_no_replica() -> None:
+def test_persist_keeps_all_siblings_of_a_put_that_only_fallbacks_stored() -> None:
     cluster = PartitionedCluster(5, "siblings")
     _beside_a_write_with_a_context(cluster, None)
     assert cluster.do(1, "PERSIST b:k") == 1

@@ -40,7 +40,7 @@ def test_a_batched_write_does_not_use_a_fallback_on_its_own_host():
 
 
 @pytest.mark.parametrize(("hosts", "suffices"), [("abca", False), ("abcd", True), ("aaaa", True)])
-def test_a_moving_partition_uses_fallbacks_only_from_another_host(hosts, suffices):
+def test_a_write_during_a_plan_counts_a_fallback_only_if_it_is_on_another_host(hosts, suffices):
     tally = JointPutTally((2, 2), [(1, 2, 3), (4, 2, 3)], {1: 1, 4: 4}, [2, 3], dict(enumerate(hosts, 1)))
     assert tally.suffice([1, 4]) == suffices
 
@@ -57,6 +57,6 @@ def test_a_backup_succeeds_with_one_host_missing(size, level, missing, is_covere
 
 @pytest.mark.sources
 @pytest.mark.extended
-def test_a_quorum_that_counts_one_host_twice_is_caught():
+def test_the_tests_catch_a_quorum_that_counts_one_host_twice():
     with caught("a-host-counts-twice"):
         test_a_batched_write_does_not_use_a_fallback_on_its_own_host()

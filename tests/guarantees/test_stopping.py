@@ -1,4 +1,4 @@
-"""A stopping node lets workers record their jobs, and a node is ready only when the next may stop."""
+"""A stopping node lets workers record their jobs, and a node is ready only when the next node can safely be stopped."""
 
 import pytest
 from msgspec.structs import replace
@@ -66,7 +66,7 @@ def test_a_transaction_that_was_queued_before_a_stop_runs_completely():
 
 
 @pytest.mark.sources
-def test_a_stopping_node_that_still_pops_is_caught():
+def test_the_tests_catch_a_stopping_node_that_still_pops():
     with caught("a-stopping-node-pops"):
         test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies()
 
@@ -89,6 +89,6 @@ def test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_
 
 
 @pytest.mark.sources
-def test_a_node_that_stops_before_dns_caches_expire_is_caught(monkeypatch):
+def test_the_tests_catch_a_node_that_stops_before_dns_caches_expire(monkeypatch):
     with caught("a-node-does-not-outwait-dns"):
         test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch)

@@ -38,9 +38,9 @@ STOPS, REFUSED = -1, 0
 
 
 class CountedFile:
-    """A number, and the greatest fencing token that it was used with.
+    """A file that holds a counter and the highest fencing token seen so far.
 
-    Each step compares the token and writes in one, as a database does it in one statement.
+    Each access checks the token and updates the file atomically, like a conditional UPDATE in a database.
     """
 
     def __init__(self, path: Path, fenced: bool = True) -> None:
@@ -160,7 +160,8 @@ class LockTrial:
                 self._go_on()
 
     def _go_on(self) -> None:
-        """Resume the suspended clients after a count, because others have taken the lock since they stopped."""
+        """Resume each suspended client once others have incremented the counter, which means that it has lost the
+        lock."""
         counts = self.numbers.total()
         for pid in [pid for pid, before in self._stopped.items() if counts > before + 1]:
             del self._stopped[pid]

@@ -60,7 +60,7 @@ def configuration(member: Member, **changes: Any) -> NodeConfiguration:
 
 
 class Wait:
-    """One candidate in a directory of its own, and what it emits."""
+    """Runs one node that waits to join, in its own directory, and records its events."""
 
     def __init__(self, path: Path, settings: NodeConfiguration) -> None:
         self.settings = settings

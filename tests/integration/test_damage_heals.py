@@ -67,7 +67,7 @@ def notice(cluster: Cluster) -> str:
         return str(link.document("KV.STATUS")["members"][0]["report"]["store_damage"])
 
 
-def test_a_node_that_has_lost_records_and_its_metadata_heals(make_cluster: MakeCluster) -> None:
+def test_a_node_with_damaged_records_and_lost_metadata_is_repaired_from_its_peers(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     store = filled(cluster)
     *others, records = tables(store)

@@ -72,7 +72,7 @@ def test_with_a_password_only_signed_requests_are_answered(make_cluster: MakeClu
     assert refusal(key_id, secret) == "UnrecognizedClientException"
 
 
-def test_an_imported_table_reuses_no_stream_position(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_a_restored_or_imported_table_starts_a_new_stream(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(2, patient=True)
     client = SESSION.client("dynamodb", **options(cluster))
     old = client.create_table(**definition(**STREAM))["TableDescription"]["LatestStreamArn"]

@@ -50,7 +50,7 @@ def test_removed_cart_items_stay_removed():
     assert run(sys.executable, EXAMPLES / "cart_story.py").endswith("Nothing was lost, and nothing came back.\n")
 
 
-def test_the_recipe_and_the_readme_match_the_shop_examples_test():
+def test_the_recipe_and_the_readme_quote_the_test_of_the_shop_example_exactly():
     test = (SHOP / "test_shop.py").read_text()
     assert blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
     assert test[test.index("@pytest") :] in blocks_in("python", ROOT / "README.md")
@@ -58,7 +58,8 @@ def test_the_recipe_and_the_readme_match_the_shop_examples_test():
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    """The Python of an environment with a wheel of this checkout. It borrows all other packages."""
+    """Return the Python of a virtual environment with a wheel of this checkout, and the dependencies of this test
+    run."""
     folder = tmp_path_factory.mktemp("wheel")
     source, environment = folder / "source", folder / "venv"
     left_out = shutil.ignore_patterns("__pycache__", "compiled", "*.egg-info")

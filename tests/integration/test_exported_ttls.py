@@ -59,7 +59,9 @@ def test_export_and_import_preserve_each_ttl(make_cluster: MakeCluster, tmp_path
                     assert db.pexpiretime(key) == before == db.pexpiretime(copy), copy
 
 
-def test_fields_keep_their_ttls_even_if_the_first_parts_have_expired(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_imported_hash_fields_keep_their_ttls_even_if_the_first_fields_have_expired(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster, path, later_ms = make_cluster(1, patient=True), tmp_path / "export.jsonl", 4 * 10**12
     for bucket in ("b", "imported", "loaded"):
         run(cluster, "bucket", "set", bucket, "conflicts=none")

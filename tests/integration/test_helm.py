@@ -71,7 +71,7 @@ def test_chart_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monke
     assert manifests.node_template["metadata"] != rendered().node_template["metadata"]
 
 
-def test_values_that_an_older_chart_lacked_may_be_absent() -> None:
+def test_the_chart_renders_without_the_values_that_older_charts_lacked() -> None:
     """`helm upgrade --reuse-values` does not add the new chart's defaults."""
     newer = ("settings", "singleMachine", "plainRollout", "serviceAccountName", "extraEnv", "extraVolumes")
     assert rendered(**dict.fromkeys(newer), extraVolumeMounts=None).objects == rendered().objects

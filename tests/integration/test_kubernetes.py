@@ -132,8 +132,8 @@ def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_rolled_back(re
     assert release.kubelet.stops == [("quorate-2", [])] * 2 and len(release.kubelet.ready) == 3
 
 
-def test_the_upgrade_job_replaces_the_rolling_update_of_kubernetes(release: Release) -> None:
-    """As after an installation with `plainRollout`, or with a chart that had no job."""
+def test_a_helm_upgrade_can_switch_between_the_upgrade_job_and_a_plain_rolling_update(release: Release) -> None:
+    """Starts from a release without the job, as installed with `plainRollout` or by an older chart."""
     release.apply(plainRollout=True)
     release.apply(plainRollout=False, settings=SETTINGS | {"log_level": "warning"})
     assert release.kubelet.stops == [(f"quorate-{ordinal}", []) for ordinal in (2, 1, 0)]

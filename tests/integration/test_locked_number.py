@@ -1,4 +1,4 @@
-"""With locks and their fencing tokens, no count in a plain file is lost, whichever processes are killed or
+"""With locks and their fencing tokens, no increment of a shared file is lost, whichever processes are killed or
 suspended."""
 
 from __future__ import annotations

@@ -76,7 +76,7 @@ def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_th
     with client(cluster) as db:
         db.mset({f"bank:{number}": number for number in range(20)})
 
-    def all_applied() -> bool:  # A node that is given up drops the transactions that are only in its logs.
+    def all_applied() -> bool:  # A node that is forced out drops the transactions that are only in its logs.
         members = json.loads(run(cluster, "status", "--json"))["members"]
         return not any(member["report"]["groups"]["tail_bytes"] for member in members)
 

@@ -260,7 +260,8 @@ def all_together(work: Callable[[int], None], times: int = 1) -> None:
 
 
 def on_both_sides(link: Link, key: str) -> bool:
-    """Return whether each side has a replica of `key`. A side without one knows no members, so it cannot remove any."""
+    """Return whether `key` has a replica on each side. A side without one cannot read the set, so it refuses
+    removals."""
     replicas = {replica["node"] for replica in link.document("KV.WHERE", key)["replicas"]}
     return bool(replicas & {"n1", "n2"})
 

@@ -1,4 +1,4 @@
-"""There is one connection for each peer: which of two stays, what may replace it, and members that leave or move."""
+"""A node keeps one connection to each peer, also when both dial, or a member reconnects, leaves or moves."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Ca
 
 
 @pytest.mark.sources
-def test_the_connection_of_the_higher_numbered_node_stays_when_two_nodes_dial_each_other(
+def test_two_nodes_that_dial_each_other_keep_the_same_one_of_both_connections(
     run: Callable[[Any], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If each side kept the connection that it saw last, they could each close a different one, and lose both."""

@@ -416,7 +416,7 @@ def test_the_accepting_side_detects_a_lost_connection(
 @pytest.mark.parametrize(
     ("at", "given"), [("127.0.0.1:7602", True), ("localhost:7602", True), ("192.0.2.7:7602", False)]
 )
-def test_a_member_gets_its_identity_back_only_at_its_own_address(
+def test_a_member_can_reclaim_its_identity_only_from_its_own_address(
     run: Callable[[Any], None], at: str, given: bool
 ) -> None:
     """Otherwise anyone with the cluster secret could take the place of a member that is down."""
@@ -440,7 +440,7 @@ def test_a_member_gets_its_identity_back_only_at_its_own_address(
 # After a key rotation.
 
 
-def test_a_node_that_is_not_a_member_must_authenticate_with_the_new_key(run: Callable[[Any], None]) -> None:
+def test_a_non_member_must_authenticate_with_the_new_key_after_a_secret_rotation(run: Callable[[Any], None]) -> None:
     """Otherwise the key on a removed node's disk would reveal the next key, because peers are sent the newest ring."""
 
     async def main() -> None:

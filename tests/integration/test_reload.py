@@ -69,7 +69,7 @@ def test_settings_that_need_a_restart_are_reported_at_each_reload(node: Configur
     node.reload("clock_skew_max_ms = 5000\n", "read the configuration again: nothing has changed")
 
 
-def test_clients_can_change_the_settings_that_a_reload_changes(node: ConfiguredNode) -> None:
+def test_config_set_changes_the_same_settings_as_a_reload(node: ConfiguredNode) -> None:
     assert node.put(2_000) == 204
     with redis.Redis(port=int(node.client_address.rpartition(":")[2]), decode_responses=True) as client:
         client.config_set("value_bytes_max", 1024, "http_hosts", "kv.example.org,b")

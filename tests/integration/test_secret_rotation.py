@@ -58,7 +58,7 @@ def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> No
         cluster.restart(number)
 
 
-def test_a_secret_rotation_waits_for_a_member_that_is_down_or_leaves_it_behind(cluster: Cluster) -> None:
+def test_a_secret_rotation_waits_for_a_member_that_is_down_unless_told_to_cut_it_off(cluster: Cluster) -> None:
     cluster.node(3).terminate()
     waiting = cluster.cli("secret", "rotate", "--timeout", "1")
     assert waiting.returncode == 5 and b"still needed by n3" in waiting.stdout, waiting

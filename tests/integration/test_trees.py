@@ -1,4 +1,4 @@
-"""Hash trees of real processes: kill -9 in the midst of writes, and the trees are those of the records on the disk."""
+"""After real nodes are killed during writes, their hash trees still match the records on disk."""
 
 from __future__ import annotations
 

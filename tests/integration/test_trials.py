@@ -1,4 +1,4 @@
-"""Short trials of every kind on real processes, and proof that a trial sees damage."""
+"""Short trials of every kind on real processes, and proof that a trial detects planted bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts with several workers, as real processes: one command runs them, one plan joins them, one line shows them."""
+"""The worker processes of a host start, join and appear in `quorate status` as one unit."""
 
 from __future__ import annotations
 

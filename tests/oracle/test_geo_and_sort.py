@@ -1,4 +1,4 @@
-"""Long histories of the families whose commands rarely meet in the random episodes of all commands."""
+"""Geo and sort commands reply as in Redis. They get their own runs, because mixed runs rarely combine them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """100,000 random commands, half of them new with every change, get the same replies from Quorate and from Redis 7.
 
-Half of each are for a node whose buckets have no conflicts, which also has the commands with a condition.
+Half of the commands run on `conflicts=none` buckets, and include conditional commands.
 `make test` runs 4,000 other commands, and `make test-extended` 6,000 more.
 """
 

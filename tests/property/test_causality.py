@@ -138,7 +138,7 @@ def any_records(draw: st.DrawFn) -> Record:
 
 @law_settings
 @given(any_records(), any_records(), any_records())
-def test_merging_two_records_unites_their_known_writes_and_their_overwritten_writes(
+def test_a_merged_record_knows_and_overwrites_every_write_that_either_input_did(
     a: Record, b: Record, c: Record
 ) -> None:
     def known(record: Record) -> set[Dot]:

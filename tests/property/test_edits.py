@@ -45,7 +45,7 @@ def test_computed_edits_turn_the_first_record_into_the_second(
 
 @examples(30)
 @given(st.binary(max_size=400), st.binary(max_size=400))
-def test_edits_of_arbitrary_records_are_correct_or_absent(before: bytes, after: bytes) -> None:
+def test_edits_computed_between_arbitrary_records_reproduce_the_target_record(before: bytes, after: bytes) -> None:
     edits = edits_between(before, after)
     assert not edits or apply_edits(before, edits) == after
 

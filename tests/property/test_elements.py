@@ -347,7 +347,7 @@ def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived
         under_way.append((now_ms, number, there.record))
 
 
-def test_a_long_partition_retains_the_expired_value_that_the_other_side_knows_and_few_others() -> None:
+def test_a_key_that_keeps_expiring_in_a_partition_stays_small_and_keeps_a_value_made_permanent() -> None:
     here, there = Replica(1, Rules()), Replica(2, Rules())
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
@@ -359,7 +359,7 @@ def test_a_long_partition_retains_the_expired_value_that_the_other_side_knows_an
 
 
 @pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
-def test_few_old_reset_markers_stay_once_all_replicas_are_repaired(other: str) -> None:
+def test_old_counter_reset_markers_are_pruned_only_once_all_replicas_are_repaired(other: str) -> None:
     gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if other == "unreachable" else 0))
     here.rules.contact_changed_ms = RESETS_KEPT_MS if other == "just back" else 0
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
@@ -370,7 +370,7 @@ def test_few_old_reset_markers_stay_once_all_replicas_are_repaired(other: str) -
     assert len(reset_elements(here.record.elements)) == (OLD_RESETS_MAX if other == "repaired" else len(fields))
 
 
-def test_old_reset_markers_stay_while_readers_need_them() -> None:
+def test_old_reset_markers_are_kept_if_later_increments_depend_on_them() -> None:
     there, here = Replica(1, Rules()), Replica(2, Rules())
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])

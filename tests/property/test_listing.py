@@ -19,7 +19,7 @@ pytestmark = pytest.mark.sources
 
 
 def key_of(index: int) -> bytes:
-    """The first key is the empty one."""
+    """Return the key with this index. Index 0 is the empty key."""
     return b"k%d" % index if index else b""
 
 
@@ -31,7 +31,7 @@ def key_of(index: int) -> bytes:
     st.sampled_from([0, 5, 200]),
     st.integers(1, 3),
 )
-def test_a_listing_ends_and_misses_no_key_that_all_replicas_show(
+def test_a_listing_terminates_and_includes_every_key_that_is_live_on_all_replicas(
     keys: list[tuple[str, str, str]], limit: int, records_max: int, page_ms: int, node: int
 ) -> None:
     cluster = SmallCluster(partitions=4)

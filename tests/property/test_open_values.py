@@ -1,4 +1,4 @@
-"""An open value makes the same records and outcomes as the general code for writes, and reads like its record."""
+"""Changing a decoded ("open") value in memory gives the same records, replies and reads as the general write path."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
 
 @examples(40)
 @given(kinds, steps)
-def test_a_value_changed_in_memory_reads_like_a_record_written_one_change_at_a_time(kind, steps):
+def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by_one(kind, steps):
     pages = PageSet()
     single = register(None, pages, 1_000, 0)
     opened = single.opened(kind)

@@ -39,7 +39,7 @@ def newcomers(first: int, region: str, count: int) -> list[Member]:
 
 
 def some_members(present: ClusterMetadata, rng: random.Random) -> list[int]:
-    """A whole region, or a part of one."""
+    """Return the numbers of all members of a random region, or of a random subset of them."""
     members = rng.choice(list(members_by_region(present.ring.members).values()))
     return [one.number for one in rng.sample(members, rng.choice([len(members), rng.randint(1, len(members))]))]
 

@@ -68,7 +68,7 @@ def verdict(linearizable: bool) -> str:
 
 
 def explained(judgement: RegisterVerdict) -> bool:
-    """Check that a negative verdict has an explanation."""
+    """Return False if the verdict is "not linearizable" but lacks an explanation or the offending operations."""
     return judgement.verdict != NOT_LINEARIZABLE or bool(judgement.explanation and judgement.offenders)
 
 

@@ -122,7 +122,7 @@ def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(
     return written(pages, record, changes_of(HASH, "add", list(numbers), 5), 1, now_ms, Rules())
 
 
-def test_a_long_running_merge_includes_the_checkpoints_of_a_later_ttl_change():
+def test_a_slow_merge_of_reset_trees_includes_a_ttl_change_made_while_it_ran():
     copies = Copies()
     for step in [*SHARED, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
         copies.do(HASH, *step)
@@ -144,7 +144,7 @@ def test_reset_trees_are_kept_while_a_replica_is_away_and_stay_dropped_after_mer
     assert synced(pages, deleted, dropped) is dropped
 
 
-def test_a_reset_tree_survives_a_put_that_covers_its_version_but_lacks_the_tree():
+def test_a_counter_reset_survives_a_merge_with_a_copy_that_lacks_its_reset_tree():
     pages = PageSet()
     before = counted(pages, Record({}, []), 1)
     deleted = written(pages, before, DELETE, 2, 2, Rules())

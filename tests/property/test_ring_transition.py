@@ -202,7 +202,7 @@ def test_the_check_for_advancing_a_plan_matches_its_definition(data: st.DataObje
 
 @examples(150)
 @given(st.data())
-def test_a_filled_replica_has_read_from_every_possible_write_quorum(data: st.DataObject) -> None:
+def test_a_joining_replica_is_complete_only_after_syncing_with_every_possible_write_quorum(data: st.DataObject) -> None:
     n = data.draw(st.integers(1, 5))
     w = data.draw(st.integers(1, n))
     before = tuple(range(1, n + 1))

@@ -125,7 +125,8 @@ def state_after(world: ModelState, event: Event) -> ModelState | None:
 
 
 def copied(world: ModelState, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
-    """Return the proposers, with that of `number` replaced by a mutable copy, and that copy."""
+    """Copy proposer `number`, so that a step can change it. Returns both proposers with the copy in place, and the
+    copy."""
     proposer = copy.copy(world.proposers[number - 1])
     proposer._promises = dict(proposer._promises)
     proposer._accepting_voters = None if proposer._accepting_voters is None else list(proposer._accepting_voters)

@@ -33,7 +33,7 @@ def changes_of(command: str, name: bytes, number: int) -> tuple[Change, ...]:
 
 
 def redis(before: Any, command: str, name: bytes, number: int) -> tuple[Any, Any]:
-    """(value, answer). A value is None, bytes, or a dict; an answer is None where nothing is compared."""
+    """Model one Redis command. Returns the new value (None, bytes or a dict) and the reply (None if not compared)."""
     if command in ("SET", "DEL"):
         return (b"%d" % number if command == "SET" else None), None
     if command == "replace":

@@ -1,4 +1,4 @@
-"""The log of a sketch tells exactly which elements came after any of its events."""
+"""Resetting a HyperLogLog sketch up to any of its writes keeps exactly the elements that were added later."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ def exact_shares(
 
 
 def readings(n: int) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """The coordinator of a read, and the order in which it asks the others. -1 is the writer."""
+    """Yield each coordinator of a read, with each order in which it can ask the others. The writer is number -1."""
     for reader in range(n - 1):
         for asked in itertools.permutations([-1, *(other for other in range(n - 1) if other != reader)]):
             yield reader, asked
@@ -196,9 +196,7 @@ def test_every_duration_falls_into_a_histogram_bucket(milliseconds: float) -> No
 
 
 @given(st.lists(st.floats(0.02, 5_000), min_size=1, max_size=60), st.floats(0, 0.999999))
-def test_a_sampled_delay_is_the_quantile_of_the_samples_within_its_histogram_bucket(
-    samples: list[float], chance: float
-) -> None:
+def test_a_delay_drawn_from_a_histogram_is_close_to_the_exact_quantile(samples: list[float], chance: float) -> None:
     counts = [0] * BUCKETS
     for sample in samples:
         counts[bucket_of(sample)] += 1

@@ -258,7 +258,7 @@ def happens(world: CollectionModel, steps: list[tuple[int, int, int, int]]) -> N
 
 
 def test_without_the_quiet_period_a_late_read_repair_revives_a_deleted_value() -> None:
-    """The model shows why the safeguard is needed: the proof alone is not enough."""
+    """The model shows why the safeguard is needed: the replicas' confirmations alone are not enough."""
     proven = [*LAGGARD, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *REMOVED_AND_DELIVERED]
     with pytest.raises(AssertionError, match="a deleted value is back"):
         happens(CollectionModel(quiet_ms=0), proven)

@@ -87,7 +87,7 @@ class TreesMachine(RuleBasedStateMachine):
                 patched.stop()
 
     def changed(self, key: bytes) -> None:
-        """Record the write that is queued under `key`, which cannot be damaged yet."""
+        """Update the model with the write that is queued for `key`. That write replaces any damaged copy."""
         for _, stored in self.node.storage.commits.queued_between(key, key + b"\x00"):
             assert stored is not None
             self.digests[key] = unpack(key, stored)[0]

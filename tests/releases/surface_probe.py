@@ -215,7 +215,8 @@ def resp(port: int, line: str) -> Any:
 
 
 def resp_shape(reply: Any) -> Facts:
-    """Clients unpack arrays by position, so the number of elements is part of the shape."""
+    """Yield the types in a RESP reply. Clients unpack arrays by position, so a mixed array lists each element's
+    type."""
 
     def types(value: Any) -> str:
         if not isinstance(value, list):
@@ -342,7 +343,7 @@ def programs(client_port: str, bucket: str) -> Facts:
 
 
 def until_complete(arguments: list[str]) -> Facts:
-    """A benchmark chooses its operations at random. On a busy machine, a brief one may not get to every kind."""
+    """Yield the facts of a command. A short benchmark is repeated until it has run every kind of operation."""
     kinds = [kind for word in arguments for kind in OPERATIONS.get(word, ())]
     for _ in range(10):
         facts = list(command_line(arguments))
@@ -352,7 +353,7 @@ def until_complete(arguments: list[str]) -> Facts:
 
 
 def command_line(arguments: list[str]) -> Facts:
-    """The exit code and the JSON of a command, which runs in a fork to save the start of Python."""
+    """Yield the exit code and the JSON shape of a command. It runs in a fork, which is faster than starting Python."""
     main = importlib.metadata.entry_points(group="console_scripts")["quorate"].load()
     if (child := os.fork()) == 0:
         for number, name in ((1, "stdout"), (2, "stderr")):

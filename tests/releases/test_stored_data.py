@@ -1,4 +1,4 @@
-"""What users stored with a release opens, whole, in this version: data directories, exports and backups."""
+"""This version reads the data directories, exports and backups of every release without loss."""
 
 from __future__ import annotations
 

@@ -120,7 +120,8 @@ def probe(release: Release, *arguments: object, **environment: str) -> Facts:
 
 
 def packaging(release: Release) -> Facts:
-    """From pyproject.toml, because the metadata of an editable installation may be out of date."""
+    """Return the release's extras and scripts. They come from pyproject.toml, because installed metadata may be
+    stale."""
     text = git("show", f"{release.commit}:pyproject.toml") if release.commit else (ROOT / "pyproject.toml").read_bytes()
     project = tomllib.loads(text.decode())["project"]
     extras = {f"extra / {name}": PRESENT for name in project["optional-dependencies"]}

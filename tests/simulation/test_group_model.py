@@ -169,7 +169,7 @@ def test_each_scripted_scenario_fails_only_with_its_planted_bug(bug):
         play(SCENES[bug], bug)
 
 
-def test_the_log_floor_may_pass_entries_that_were_never_reported_as_durable():
+def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durable():
     """Nodes 0 and 1 each learn as leaders that an entry is durable, and apply it without telling anyone."""
     scene = ScriptedRun(Node)
     scene.write()

@@ -279,7 +279,7 @@ def test_a_getdel_that_finds_nothing_removes_nothing() -> None:
     assert not allowed("siblings", [*before, "3 200-201: GET → None"])
 
 
-def test_a_rename_that_reveals_a_hidden_sibling_restarts_only_the_buckets_ttl() -> None:
+def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_the_keys_own_ttl() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"
     counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
@@ -302,7 +302,7 @@ def test_fallbacks_remove_only_the_members_that_they_hold() -> None:
     assert not allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
 
 
-def test_a_put_may_be_seen_beside_an_earlier_one_only_until_it_is_answered() -> None:
+def test_the_model_allows_a_put_beside_the_value_it_replaces_only_until_it_is_answered() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
     assert allowed("siblings", [*puts, f"1 4-5: {both}"])
@@ -330,7 +330,7 @@ def test_a_value_must_not_survive_a_write_whose_context_covers_it(conflicts: str
 @pytest.mark.parametrize(
     "write", ["DEL → 1", "PEXPIREAT 1 → 1", "PEXPIRE 900 → 1", "GETEX PX 900 → 'a'", "APPEND b → 2"]
 )
-def test_a_put_may_be_ordered_after_a_write_that_read_it_only_until_it_is_answered(
+def test_the_model_lets_a_put_undo_a_write_that_read_it_only_while_the_put_is_in_flight(
     conflicts: str, put: str, write: str
 ) -> None:
     def undone(put_ended: int) -> list[str]:
@@ -343,7 +343,7 @@ def test_a_put_may_be_ordered_after_a_write_that_read_it_only_until_it_is_answer
 
 
 @pytest.mark.parametrize("copy", ["twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
-def test_a_copied_collection_does_not_return_after_a_delete(copy: str) -> None:
+def test_the_model_forbids_a_copied_collection_to_return_after_a_delete(copy: str) -> None:
     raced = ["1 1-2: twin SADD a → 1", f"2 3-6: {copy}", "2 5-8: DEL → 1"]
     assert allowed("siblings", [*raced, "3 20-21: SCARD → 0"])
     assert not allowed("siblings", [*raced, "3 20-21: SCARD → 1"])
@@ -351,21 +351,21 @@ def test_a_copied_collection_does_not_return_after_a_delete(copy: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
-def test_a_value_that_was_popped_during_its_put_does_not_reappear(conflicts: str, write: str) -> None:
+def test_the_model_forbids_a_value_popped_during_its_put_to_reappear(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
     assert allowed(conflicts, raced)
     assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
 
 
 @pytest.mark.parametrize("take", ["GETDEL", "GETSET b"])
-def test_a_put_can_reappear_after_a_ttl_change_but_not_after_a_pop(take: str) -> None:
+def test_the_model_lets_a_put_in_flight_undo_a_ttl_change_but_not_a_pop(take: str) -> None:
     raced = ["1 1-9: SET a → 'OK'", "1 2-3: PEXPIRE 900 → 1", "1 4-5: PEXPIRETIME → 902"]
     assert allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
     assert not allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_only_one_region_pops_a_value(conflicts: str) -> None:
+def test_the_model_lets_only_one_region_pop_a_value(conflicts: str) -> None:
     taken = ["1 1-2 eu: SET a → 'OK'", "2 3-4 eu: GETDEL → 'a'"]
     assert allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
     assert allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])
@@ -374,14 +374,14 @@ def test_only_one_region_pops_a_value(conflicts: str) -> None:
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["GETSET 0", "GETDEL"])
-def test_only_one_regions_getdel_returns_an_increment(conflicts: str, take: str) -> None:
+def test_the_model_lets_only_one_regions_getdel_return_an_increment(conflicts: str, take: str) -> None:
     drained = ["1 1-2 eu: INCRBY 50 → 50", "2 3-4 eu: GETSET 0 → '50'"]
     assert allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
     assert not allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
 
 
 @pytest.mark.parametrize("delete", ["DEL → 1", "PEXPIREAT 1 → 1"])
-def test_a_delete_may_leave_a_sibling_visible_only_until_it_is_answered(delete: str) -> None:
+def test_the_model_allows_a_partly_applied_delete_only_until_it_is_answered(delete: str) -> None:
     puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
     one = "KV.GET → [('b', '', 0)]"
     assert allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 8-9: {one}"])
@@ -399,7 +399,7 @@ def test_a_delete_may_leave_a_sibling_visible_only_until_it_is_answered(delete: 
         ("HSET a 5 → 1", "HSET a 2 → 1", "[({{'a': '{}'}}, 'hash', {})]"),
     ],
 )
-def test_an_add_may_show_the_ttl_of_a_concurrently_deleted_key_only_until_it_is_answered(
+def test_the_model_lets_an_add_show_a_deleted_keys_ttl_only_until_it_is_answered(
     conflicts: str, delete: str, old: str, new: str, rows: str
 ) -> None:
     def shows(end: int, read: str = "14-15", value: int = 2) -> bool:
@@ -413,7 +413,7 @@ def test_an_add_may_show_the_ttl_of_a_concurrently_deleted_key_only_until_it_is_
     assert not shows(903, value=7), "the deleted increment does not return"
 
 
-def test_a_context_may_be_refused_only_if_counter_totals_may_be_missing() -> None:
+def test_the_model_allows_refusing_a_context_only_if_counter_totals_may_be_missing() -> None:
     read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
     here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))
     grown = [*read, "1 5-6 eu: HINCRBY a 1 → 6", here]
@@ -473,9 +473,7 @@ def test_a_ttl_set_after_a_delete_wins_over_a_persist_from_before_it() -> None:
 
 
 @pytest.mark.parametrize(("count", "is_allowed"), [(1, True), (3, False)])
-def test_a_smaller_search_judges_a_bucket_conversion_if_the_full_search_gives_up(
-    count, is_allowed, monkeypatch
-) -> None:
+def test_the_checker_falls_back_to_a_smaller_search_if_the_full_search_gives_up(count, is_allowed, monkeypatch) -> None:
     def operation(began: int, reply: int, *command: str) -> Operation:
         times = {"began_us": 1000 * began, "ended_us": 1000 * began + 500, "clock": Moment(began, began + 1)}
         return Operation((command,), [reply], round=1, conflicts=("none", "siblings"), ttls_ms={"key": 0}, **times)

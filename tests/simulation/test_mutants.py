@@ -194,7 +194,7 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
     assert run(1, SimOptions(seconds=3, faults=())).ok
 
 
-def test_only_the_checks_that_a_mutant_names_count_as_finding_it() -> None:
+def test_a_planted_bug_counts_as_found_only_by_the_checks_that_it_names() -> None:
     mutant = find_mutant("fsync-is-skipped")
     assert seen_by(mutant, _outcome("heal", Check.HASH_TREES)) is None
     found = seen_by(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))

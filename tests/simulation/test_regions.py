@@ -23,7 +23,7 @@ def test_seeds_with_regions_pass(seed: int) -> None:
 
 @pytest.mark.slow
 def test_all_regions_are_restored_from_backups() -> None:
-    """Each region lacks some data and none has all of it. They must not wait for each other."""
+    """After the restore, every region lacks some data. The regions must not wait for each other forever."""
     options = SimOptions(seconds=12, regions=2, faults=(ALL_SET_BACK,))
     outcome = run(2, options)
     assert outcome.faults.get("restored") and outcome.violations == [], replay_command(2, options)

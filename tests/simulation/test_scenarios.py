@@ -219,7 +219,7 @@ def test_a_replica_and_its_fallback_count_as_one_copy() -> None:
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
 
 
-def test_a_listing_is_answered_within_its_time_although_its_replicas_differ() -> None:
+def test_a_listing_fails_within_its_time_limit_if_reads_of_differing_keys_get_no_reply() -> None:
     """The quorum reads of differing keys must not get the full time limit again after the scans have used half of
     it."""
     story = ScriptedSimulation(nodes=3)

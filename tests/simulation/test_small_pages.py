@@ -1,4 +1,4 @@
-"""The simulator's workloads and checks, with nearly every collection in pages of two cells."""
+"""The simulator's workloads and checks, with tiny pages of two elements, so that nearly every collection is paged."""
 
 from __future__ import annotations
 

@@ -64,7 +64,9 @@ def test_two_writers_with_one_context_leave_two_siblings_that_a_merge_resolves(d
     assert carts.get("alice").value == written
 
 
-def test_clients_list_keys_and_read_properties_and_documents(db: quorate.Client, shared_cluster: Cluster) -> None:
+def test_clients_list_keys_configure_buckets_and_read_the_cluster_status(
+    db: quorate.Client, shared_cluster: Cluster
+) -> None:
     bucket = db.bucket("listing")
     for index in range(30):
         bucket.put(f"k{index:02}", index)

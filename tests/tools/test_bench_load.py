@@ -140,7 +140,7 @@ def test_arrivals_beyond_the_in_flight_limit_fail_and_use_no_memory(monkeypatch:
     assert report["failed_puts"] >= 30
 
 
-def test_load_processes_write_each_key_once_and_then_use_all_keys() -> None:
+def test_benchmark_processes_preload_each_key_once_and_each_then_uses_all_keys() -> None:
     bucket = FakeBucket()
 
     async def bench() -> None:

@@ -56,7 +56,7 @@ def test_a_phase_is_over_when_its_last_process_has_finished() -> None:
     assert (first.report()["seconds"], first.report()["unix_ms"]) == (3.0, 1000)
 
 
-def test_outcomes_are_counted_in_the_window_in_which_they_were_due() -> None:
+def test_operations_are_counted_in_the_time_window_in_which_they_were_scheduled() -> None:
     found = PhaseRecorder("mixed", 2.0)
     found.succeeded(0.5, "put", 3.0)  # The operation ended in the next window, but was due in this one.
     found.succeeded(1.9, "get", 0.001)

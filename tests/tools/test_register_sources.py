@@ -142,7 +142,8 @@ class Story:
         return self
 
     def newest(self, *plans: tuple[str | None, int]) -> Story:
-        """The newest rings, each as the plan in progress and the time when a node first used it."""
+        """Record a series of new rings, each given as (the plan in progress, the time at which a node first used
+        it)."""
         for plan, at_us in plans:
             self.log.newest(plan, {}, at_us)
         return self

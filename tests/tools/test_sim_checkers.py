@@ -126,7 +126,7 @@ class TestNothingBack:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         assert check_no_resurrection(writes, FIRST, observer_of(FIRST, SECOND)) == []
 
-    def test_a_reply_with_a_retry_beside_the_put_that_replaced_it_is_reported(self) -> None:
+    def test_a_read_that_returns_a_retried_value_beside_its_replacement_is_reported(self) -> None:
         first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
         writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
 
@@ -137,7 +137,7 @@ class TestNothingBack:
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
         assert judged(retry, sibling(A, 2, b"two", time=200_000 << 16)) == []
 
-    def test_a_retry_that_survives_beside_an_indirect_replacement_is_reported(self) -> None:
+    def test_a_retried_value_that_survives_a_chain_of_replacements_is_reported(self) -> None:
         first, second, third = sibling(A, 1, b"one", operation=7), sibling(A, 2, b"two"), sibling(A, 3, b"three")
         final = Record({A: 3, B: 1}, [third, Sibling(B, 1, 1, b"one", operation=7, ended=(7,))])
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
@@ -197,7 +197,8 @@ class TestQuorumReads:
 
 class TestNotFound:
     def judge(self, write_replicas: int, r: int, clock: VersionVector | None = None, **losses: list[int]) -> list[str]:
-        """One write, which `write_replicas` replicas held at its acknowledgement, and a read that found nothing."""
+        """Return the violations for a write acknowledged by `write_replicas` replicas, and a later read that is
+        empty."""
         entry = write(b"one", number=1, acked={A: 1})
         entry.acks[0].write_replicas = write_replicas
         entry.strict = False
@@ -331,7 +332,7 @@ def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
 
 
-def test_the_simulator_may_wipe_a_disk_whose_data_is_in_a_hint_for_another_node() -> None:
+def test_the_simulator_may_wipe_a_disk_only_if_a_hint_for_another_node_holds_its_data() -> None:
     lab = Disks(synced=False)
     lab.store(2, FIRST)
     assert not lab.may_lose(2)

@@ -39,7 +39,7 @@ def test_leaving_out_some_faults_does_not_change_the_others(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 4, 6])
-def test_faults_that_depend_on_the_run_keep_their_name_and_kind(seed: int) -> None:
+def test_skipping_some_faults_does_not_change_the_name_or_kind_of_the_others(seed: int) -> None:
     """A fault's target, and whether it is allowed, may depend on earlier faults. Its time and kind may not."""
     kinds = tuple(kind for kind in KINDS if kind != MEMBERSHIP)
     outcome, lines = faults_of(seed, options_for(kinds))

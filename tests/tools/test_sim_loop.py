@@ -84,7 +84,7 @@ def test_a_scheduled_crash_can_occur_between_two_loop_turns_of_the_same_instant(
     assert ran == ["a"]
 
 
-def test_a_scheduled_fault_that_spares_the_process_keeps_its_callbacks_in_order() -> None:
+def test_callbacks_keep_their_order_around_a_fault_that_does_not_kill_the_process() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []

@@ -106,7 +106,7 @@ class TestReadYourWrites:
     def test_a_read_that_misses_its_sessions_write_fails(self) -> None:
         assert found(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
 
-    def test_a_replaced_write_counts_as_seen_without_being_returned(self) -> None:
+    def test_the_checker_accepts_a_read_whose_clock_covers_a_write_that_it_does_not_return(self) -> None:
         assert found(self.judge({A: 7})) == []
 
     @pytest.mark.parametrize("case", CASES_WITHOUT_A_QUORUM)
@@ -131,13 +131,13 @@ class TestReadYourWrites:
         assert found(self.judge({}, losses_us=[loss_us])) == []
         assert found(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
-    def test_a_loss_that_cannot_have_affected_the_write_does_not_excuse_missing_it(self) -> None:
+    def test_a_data_loss_that_cannot_have_affected_a_write_does_not_excuse_missing_it(self) -> None:
         assert found(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
         assert found(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
 
-    def test_a_read_may_miss_either_dot_if_it_is_unknown_which_was_acknowledged(self) -> None:
+    def test_the_checker_accepts_a_read_that_has_either_attempt_of_a_retried_write(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
         assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
         assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
@@ -147,7 +147,7 @@ class TestReadYourWrites:
         assert found(self.judge({}, tombstones=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
         assert found(self.judge({}, tombstones=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
 
-    def test_a_loss_of_all_keys_excuses_a_miss_even_if_the_key_has_its_own_earlier_loss(self) -> None:
+    def test_a_loss_of_all_keys_excuses_a_missed_write_regardless_of_earlier_single_key_losses(self) -> None:
         assert found(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
 
 
@@ -155,7 +155,7 @@ class TestMonotonicReads:
     def judge(
         self, first: VersionVector, later: VersionVector, *, r: int = 3, acked: bool = False, **options: object
     ) -> list[str]:
-        """Check two reads of session 1, after session 2 has put A's first event, which may be acknowledged."""
+        """Return the violations of two reads in session 1 that follow a put in session 2, acknowledged if `acked`."""
         write = put(b"one", 10, {A: 1} if acked else None, session=2)
         reads = [read(20, first), read(40, later, r=r)]
         return found(run_checks([write], reads, ONE, **options))  # type: ignore[arg-type]
@@ -180,13 +180,13 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us]) == []
         assert self.judge({A: 1}, {}, unsynced_losses_us=[loss_us], acked=True) == [Check.MONOTONIC_READS]
 
-    def test_writes_that_were_unacknowledged_or_in_flight_during_a_loss_are_not_required(self) -> None:
+    def test_a_read_may_miss_writes_that_were_unacknowledged_or_in_flight_during_a_data_loss(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
         assert found(run_checks([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
-    def test_an_older_acknowledged_write_is_required_even_if_the_last_one_is_not(self) -> None:
+    def test_a_read_that_misses_an_old_acknowledged_write_fails_even_if_a_newer_write_is_in_flight(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
         assert found(run_checks(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
@@ -195,11 +195,11 @@ class TestMonotonicReads:
         assert self.judge({A: 1}, {}, tombstones=collected(30, {A: 1})) == []
         assert self.judge({A: 1}, {}, tombstones=collected(50, {A: 1})) == [Check.MONOTONIC_READS]
 
-    def test_a_loss_before_the_first_read_does_not_excuse_a_non_monotonic_read(self) -> None:
+    def test_a_data_loss_before_both_reads_does_not_excuse_a_non_monotonic_read(self) -> None:
         assert self.judge({A: 1}, {}, unsynced_losses_us=[19]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, losses_us=[19]) == [Check.MONOTONIC_READS]
 
-    def test_a_permitted_loss_between_two_reads_excuses_missing_an_acknowledged_write(self) -> None:
+    def test_a_permitted_data_loss_between_two_reads_excuses_missing_an_acknowledged_write(self) -> None:
         assert self.judge({A: 1}, {}, losses_us=[30], acked=True) == []
         assert self.judge({A: 1}, {}, key_losses_us={KEY: [30]}, acked=True) == []
 
@@ -221,21 +221,25 @@ class TestCausality:
         return [put(b"one", 10, {A: 1}, w=1), put(b"two", 20, None, context={A: 1}, source=source)]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_a_record_that_includes_a_write_includes_its_context(self, source: Source, guarantee: str) -> None:
+    def test_a_read_that_shows_a_write_but_not_the_writes_in_its_context_is_reported(
+        self, source: Source, guarantee: str
+    ) -> None:
         good = run_checks(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], ONE, TWO)
         assert found(good) == []
         assert good.pairs[guarantee] == 1
         assert found(run_checks(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_a_record_that_includes_a_write_shows_nothing_that_it_replaced(
+    def test_a_read_that_shows_a_write_beside_the_value_it_replaced_is_reported(
         self, source: Source, guarantee: str
     ) -> None:
         both = ((A, 1, b"one"), (B, 1, b"two"))
         assert found(run_checks(self.writes(source), [read(40, {A: 1, B: 1}, *both)], ONE, TWO)) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
-    def test_final_records_and_acknowledgements_are_checked_too(self, source: Source, guarantee: str) -> None:
+    def test_causality_is_also_checked_in_final_records_and_acknowledgements(
+        self, source: Source, guarantee: str
+    ) -> None:
         torn = record({B: 1}, sibling(B, 1, b"two"))
         assert found(run_checks(self.writes(source), [], ONE, TWO, finals={KEY: torn})) == [guarantee]
         both = record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two"))
@@ -243,7 +247,7 @@ class TestCausality:
         writes = [*self.writes(source), put(b"three", 30, {B: 2})]
         assert found(run_checks(writes, [], ONE, TWO)) == [guarantee]
 
-    def test_an_acknowledgements_clock_may_omit_a_put_that_got_a_second_dot(self) -> None:
+    def test_an_acknowledgement_may_omit_the_first_dot_of_a_put_that_was_written_twice(self) -> None:
         writes = [*self.writes("put"), put(b"three", 30, {B: 2})]
         again = record({A: 2}, sibling(A, 2, b"one"))
         assert found(run_checks(writes, [], ONE, again, TWO)) == []
@@ -255,23 +259,23 @@ class TestCausality:
         both = ((A, 1, b"one"), (A, 2, b"two"))
         assert found(run_checks(writes, [read(40, {A: 2}, *both)], ONE, second)) == [Check.MONOTONIC_WRITES]
 
-    def test_the_causal_past_of_an_actors_earlier_writes_is_required_too(self) -> None:
+    def test_a_read_must_also_include_the_dependencies_of_the_same_actors_earlier_writes(self) -> None:
         stored = (ONE, TWO, record({A: 1, B: 2}, sibling(B, 2, b"three")))
         writes = [*self.writes("put"), put(b"three", 30)]
         assert found(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [Check.MONOTONIC_WRITES]
         assert found(run_checks(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
 
-    def test_no_loss_excuses_an_incomplete_causal_past(self) -> None:
+    def test_a_read_that_lacks_the_dependencies_of_a_write_is_reported_even_after_data_loss(self) -> None:
         assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == [
             Check.MONOTONIC_WRITES
         ]
 
-    def test_a_record_without_the_write_need_not_include_its_causal_past(self) -> None:
+    def test_a_read_that_lacks_a_write_need_not_include_its_dependencies(self) -> None:
         findings = run_checks(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
         assert found(findings) == []
         assert findings.pairs[Check.MONOTONIC_WRITES] == 0
 
-    def test_a_write_without_a_context_has_no_causal_past(self) -> None:
+    def test_a_write_without_a_context_has_no_dependencies_to_check(self) -> None:
         assert found(run_checks([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
 
 

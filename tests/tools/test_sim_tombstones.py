@@ -84,7 +84,7 @@ def test_live_or_recently_deleted_values_may_not_be_removed() -> None:
     assert ThreeReplicas().remove(1, Record({A: 2}, [value(A, 2, b"x", expiry_ms=99)])) == []
 
 
-def test_a_dead_sibling_may_be_dropped_from_a_record_even_if_a_replica_is_outdated() -> None:
+def test_the_checker_allows_dropping_a_dead_sibling_even_if_a_replica_is_outdated() -> None:
     world = ThreeReplicas()
     world.known[2] = {}
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"y")])

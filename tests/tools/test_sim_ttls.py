@@ -45,7 +45,7 @@ def test_ttls_are_not_checked_after_a_data_loss_that_the_guarantees_allow() -> N
     assert check_lifetimes(lossy, KEY, FIRST) == []
 
 
-def test_a_copy_with_another_ttl_counts_as_the_same_write() -> None:
+def test_the_observer_treats_a_version_with_a_changed_ttl_as_the_same_write() -> None:
     observer = observer_of(FIRST, record({A: 1}, changed_to(FIRST.siblings[0], 700)))
     assert observer.violations == []
     assert (KEY, (A, 1)) in observer.lifetimes_changed

@@ -64,7 +64,7 @@ def test_a_retried_write_is_identified_by_its_time_and_version_vector(
     assert candidates_of(put(b"one", 7), *row, answer(clock, row), RETRIED) == expected
 
 
-def test_an_answer_is_wrong_only_if_it_is_wrong_for_every_candidate_write() -> None:
+def test_a_read_is_matched_with_the_attempt_of_a_retried_write_that_explains_it() -> None:
     """The retry's dots have the same timestamp, and a later write replaced one of them. The order of checking must not
     matter."""
     twin = Sibling(B, 1, 5 << 16, b"one", operation=7)
@@ -91,7 +91,7 @@ def test_operation_ids_are_matched_in_their_stored_form() -> None:
         assert stored_operation(operation) == operation_id(b"%d" % operation)
 
 
-def test_the_rebuilt_store_holds_the_recorded_writes() -> None:
+def test_the_store_check_reports_missing_extra_and_changed_records() -> None:
     held = {b"a": b"1", b"b": b"2"}
     assert check_store(1, held, dict(held)) == []
     for stored in ({b"a": b"1"}, {**held, b"c": b"3"}, {**held, b"b": b"x"}):

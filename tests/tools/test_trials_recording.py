@@ -1,4 +1,4 @@
-"""Side files record every batch that an engine stored. The next process resolves a batch that a kill interrupted."""
+"""A trial logs every stored batch in a side file. After a kill, the next process records if the last one was stored."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def test_a_batch_that_vanished_is_reported(tmp_path: Path, engine: FragileEngine
     assert read_incarnation(tmp_path, NAME, 2).verdict == (1, False)
 
 
-def test_a_truncated_side_file_yields_a_prefix_of_its_batches(tmp_path: Path, engine: FragileEngine) -> None:
+def test_a_truncated_write_recording_yields_a_prefix_of_its_batches(tmp_path: Path, engine: FragileEngine) -> None:
     recording = RecordingEngine(engine, tmp_path, NAME)
     for key in (b"a", b"b", b"c"):
         recording.write([put(key)])

@@ -1,4 +1,4 @@
-"""The replay of side files: dots, and the checks write-quorum, hint and store, on good and bad histories."""
+"""Replaying a trial's recorded writes recovers their dots, and finds violations of quorums, hints and stores."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def checks(replay: Replay) -> list[str]:
     return [violation.check for violation in replay.violations]
 
 
-def test_the_replay_learns_the_dots_and_contents_of_writes(disks: Disks) -> None:
+def test_the_replay_recovers_the_dots_of_writes_and_the_contents_of_each_store(disks: Disks) -> None:
     disks.store(1)
     disks.store(2)
     replay = disks.replay(acked(2))

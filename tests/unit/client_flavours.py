@@ -46,7 +46,7 @@ async def each(items: Any) -> AsyncIterator[Any]:
 
 
 async def unless_stalled(write: Callable[[], Awaitable[object]]) -> None:
-    """Make a write that the nodes refuse until its deadline; again if one of its attempts timed out.
+    """Run `write`, which the nodes keep refusing, and repeat it if a stall of the machine made an attempt time out.
 
     The last attempt has only 50 ms. If it takes longer, the client rightly reports an unknown outcome.
     """

@@ -220,7 +220,7 @@ class FakeWatch:
 
 
 class FakeTransactions:
-    """Commits need the mode `at once`, so that no other request can come between the reads and the writes."""
+    """Commits by putting each write in turn. That is atomic only if the store's `mode` is `at once`."""
 
     def __init__(self, store: FakeStore) -> None:
         self._store = store

@@ -24,7 +24,7 @@ TAKES = [
 
 
 def left_in_doubt(cluster: RedisCluster, take: str) -> Session:
-    """Only `first` has stored the removal, and it reaches no other node until the cluster heals."""
+    """Run the command `take`, and isolate `first` once only it has stored the removal. Returns the waiting client."""
     transmit = cluster.transmit
 
     def cut_off(sender: int, target: int, message: Any) -> None:
@@ -90,7 +90,7 @@ def work_through_faults(cluster: RedisCluster, seed: int, take: str) -> list[Any
 
 
 def taken_in(reply: Any) -> list[bytes]:
-    """Return the data in an error, parsed as the manual describes."""
+    """Return the popped values that an UNKNOWN error lists after `taken=`, or an empty list for any other reply."""
     _, found, taken = str(reply).rpartition("; taken=")
     return [unquote_to_bytes(one) for one in taken.split(",")] if found and str(reply).startswith("UNKNOWN") else []
 

@@ -28,7 +28,7 @@ class RedisCluster(MembershipCluster):
             self.world.run(1_000)
 
     def follow_tag(self) -> None:
-        """Let `first`, `second` and `fallback` be those of the keys with the tag `{k}`."""
+        """Set `first`, `second` and `fallback` from the preference list of the keys with the tag `{k}`."""
         (self.first, self.second, _), (self.fallback,) = self.preference_list(b"{k}")
 
     def call(self, node: int, lines: str) -> Any:
@@ -54,7 +54,7 @@ class RedisCluster(MembershipCluster):
         self.world.run(10)
 
     def on_both_sides(self, one: str, other: str) -> None:
-        """`second` gets the commands `one`, and then `first` gets `other` on the other side of a partition."""
+        """Partition the cluster, run the commands `one` at `second` and `other` at `first`, and heal it."""
         self.part(self.first, self.fallback)
         self.call(self.second, one)
         self.call(self.first, other)
@@ -161,7 +161,7 @@ class Regions(RedisCluster):
         return [sessions[place].replies()[0] for place in range(len(sent))]
 
     def remove_first(self, stopped: bool = False) -> list[str]:
-        """Begin the plan, unless something blocks it. Returns the obstacles."""
+        """Begin removing the first region, `eu`, unless the plan is blocked. Returns the reasons that block it."""
         change, node = MembershipChange("leave", region="eu", stopped=stopped), self.nodes[US[0]]
         plan = self._call(partial(node.plan, change)).document
         if not plan["blocked"]:
@@ -184,7 +184,7 @@ def reply_of(cluster: RedisCluster, client: Session) -> Any:
 
 
 def drop(cluster: RedisCluster, is_dropped: Callable[[int, int, Any], object]) -> Callable[[], None]:
-    """Start the fault, and return a function that ends it."""
+    """Drop the messages that `is_dropped` selects, until the returned function is called."""
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if is_dropped(*sent) else transmit(*sent)
     return partial(setattr, cluster, "transmit", transmit)

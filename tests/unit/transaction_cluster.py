@@ -118,7 +118,8 @@ class TransactionCluster(MembershipCluster):
         self.nodes[node].transactions()._one_round.put_for = lambda request: None
 
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
-        """The steps of the node's own transactions go to `put`. A compiled coordinator cannot be patched itself."""
+        """Send the steps of the node's transactions through `put`. A compiled coordinator cannot be patched
+        directly."""
         committer: Any = self.nodes[node].transactions()
         coordinator = self.nodes[node].coordinator
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage", "load")}
@@ -141,7 +142,7 @@ class TransactionCluster(MembershipCluster):
 
 
 def rounds(cluster: TransactionCluster, count: int, *jobs: list[Any]) -> list[list[Any]]:
-    """Each job is sent `count` times by a client of its own, each time as soon as it has its reply."""
+    """Run each job `count` times in a closed loop, on its own client. Returns the replies of each job."""
     clients = [cluster.client(1 + at % 3) for at in range(len(jobs))]
     replies: list[list[Any]] = [[] for _ in jobs]
     for client, job in zip(clients, jobs, strict=True):

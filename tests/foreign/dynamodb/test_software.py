@@ -107,8 +107,7 @@ def is_documented(request: Any, reply: Any) -> bool:
 
 
 def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any]:
-    """Return the requests for which our reply matches neither dynalite's nor moto's. Skips those that dynalite fails
-    on."""
+    """Return the requests whose reply matches neither dynalite's nor moto's, except those that dynalite cannot run."""
     found = []
     for port in (ours, *others):
         fill(port)

@@ -129,14 +129,14 @@ def test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_replica_that_ignores_the_ring_version_of_a_write_is_caught() -> None:
+def test_the_tests_catch_a_replica_that_ignores_the_ring_version_of_a_write() -> None:
     with caught("the-ring-version-is-ignored"):
         test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
 
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_plan_without_ring_versions_and_confirmations_is_caught() -> None:
+def test_the_tests_catch_a_plan_without_ring_versions_and_confirmations() -> None:
     with caught("neither-ring-versions-nor-confirmations"):
         test_writes_delayed_by_several_stages_reach_a_quorum_of_the_new_replicas(BEFORE, READ_OLD, 0)
 
@@ -314,7 +314,7 @@ def test_a_joining_node_acknowledges_no_write_before_it_has_connected() -> None:
         )
 
 
-# --- A running member is not given up by mistake. If it is removed anyway, it hands over its data when it returns.
+# --- A running member is not declared lost by mistake. If it is removed anyway, it hands over its data when it returns.
 # Compare scylladb#15833.
 
 
@@ -322,7 +322,7 @@ LOST = (3, 4, 5)
 
 
 def cut_off(cluster: MembershipCluster) -> None:
-    """The operator can reach only n1 and n2, which are on the wrong side of a partition."""
+    """Cut n1 and n2, the only nodes that the operator can reach, off from the majority in `LOST`."""
     for one in (1, 2):
         for other in LOST:
             cluster.cut(one, other)
@@ -461,7 +461,7 @@ def test_a_removed_member_may_hand_over_its_writes_however_late_it_returns() -> 
 
 
 def cluster_after_removing_members() -> MembershipCluster:
-    """All values are older than `grace`, and some were deleted before that; then three of five members are removed."""
+    """Return a cluster after three of five members were forced out. Its values and tombstones predate `grace`."""
     cluster = MembershipCluster(5, options=OPTIONS)
     cluster.stock()
     for key in KEYS[::2]:
@@ -475,8 +475,8 @@ def cluster_after_removing_members() -> MembershipCluster:
 
 @pytest.mark.extended
 def test_removed_members_hand_over_values_that_are_older_than_the_grace_period() -> None:
-    """Nothing is collected during `grace`, or an old value could be mistaken for one that was deleted in the
-    meantime."""
+    """No tombstone is collected for `grace` after the removal. Otherwise an old value that is handed over could be
+    mistaken for a deleted one."""
     cluster = cluster_after_removing_members()
     collect(cluster, 1, 2)
     assert not cluster.counter("records_collected")

@@ -63,7 +63,7 @@ def test_no_partition_has_two_replicas_on_one_node_or_host(partitions: int, memb
 
 
 def test_no_member_appears_twice_in_a_preference_list_that_wraps_around_the_ring() -> None:
-    """64 tokens, 7 members: a plain rotation would end 1 2 and begin again 1 2 3."""
+    """With 64 tokens and 7 members, round-robin would give member 1 both the last token and the first."""
     members = [make_member(number, 1) for number in range(1, 8)]
     owners = create_ring("c" * 32, members, 64, N).owners
     assert all(len({owners[(place + step) % 64] for step in range(N)}) == N for place in range(64))
@@ -176,7 +176,7 @@ def test_adding_a_fourth_host_does_not_raise_the_replica_count() -> None:
 
 
 @pytest.mark.extended
-def test_an_n_that_the_operator_has_set_stays_until_it_is_reset() -> None:
+def test_an_explicit_replica_count_stays_as_hosts_join_until_it_is_reset_to_default() -> None:
     cluster = MembershipCluster(1, anti_entropy=True)
     set_bucket(cluster, b"cache", n="1")
     add_members(cluster, 2)
@@ -278,14 +278,15 @@ def test_a_rack_that_returns_after_a_long_outage_keeps_all_its_data(how: str) ->
     assert cluster.bodies(on_the_others) == [None] * 6, "now it may be forgotten"
 
 
-# --- Tombstones that a founder removes alone make no later member drop its data.
+# --- Members that joined later keep their data if a restored founder collects tombstones alone.
 
 
 OLD = [b"session%d" % index for index in range(40)]
 
 
 def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> MembershipCluster:
-    """Restore the founders to before the others joined, and cut them off from those. All hold old tombstones."""
+    """Return a cluster whose founders are restored to a snapshot from before the other members joined, and are cut off
+    from those members. All nodes hold old tombstones."""
     cluster = MembershipCluster(len(founders), anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)

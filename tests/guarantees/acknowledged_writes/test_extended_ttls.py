@@ -59,7 +59,9 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 
 @always_writable
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_emptying_a_recreated_key_keeps_the_retained_expired_string(conflicts: str, change: str) -> None:
+def test_emptying_a_recreated_key_keeps_an_old_string_whose_ttl_was_removed_elsewhere(
+    conflicts: str, change: str
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     writes = ["INCR @; GETDEL @", "INCR @; RENAME @ @x", "SADD @ a; SPOP @", "INCR @; GETDEL @; INCR @; GETDEL @"]
     write_on_both_sides(cluster, [("SET @ 50 EX 2", change, lines) for lines in writes], wait_ms=2_500)
@@ -173,7 +175,7 @@ def test_a_node_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_renaming_a_recreated_key_keeps_the_retained_large_collection(members: str) -> None:
+def test_renaming_a_recreated_key_leaves_old_members_whose_ttl_was_removed_elsewhere(members: str) -> None:
     cluster = tagged_cluster()
     write_on_both_sides(
         cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
@@ -247,7 +249,7 @@ def test_a_slower_clock_does_not_revive_a_retained_expired_string() -> None:
     assert [one.value for one in live_siblings(record, expiry_ms - 100)] == [b"b"]
 
 
-# --- A key that has no room for more expired values refuses writes, and drops none.
+# --- A key that is full of retained expired values refuses writes instead of dropping any of those values.
 
 
 WRITES = ["APPEND @ x", "KV.PUT @ x CTX ?"]
@@ -258,8 +260,8 @@ def is_refused(reply):
 
 
 def prolonged_at_a_cut_off_replica(creation):
-    """Return a cluster in which a cut-off replica has removed the key's TTL, and the key has expired on the others. A
-    disconnection comes first, so that the key is not older than every disconnection."""
+    """Return a cluster in which a cut-off replica has removed the key's TTL, and the key has expired on the others. The
+    key is created after an earlier, brief disconnection."""
     cluster = tagged_cluster()
     interrupt(cluster)
     cluster.call(cluster.first, on_numbered_key(0, f"{creation}; EXPIRE @ 2"))
@@ -357,7 +359,7 @@ def test_a_large_value_is_refused_until_retained_expired_values_can_be_dropped()
 
 
 @pytest.mark.parametrize("replacement", ["DEL @", "SET @ y GET"])
-def test_an_edit_does_not_retain_a_value_that_the_same_write_has_deleted(replacement):
+def test_a_deleted_string_does_not_return_when_the_delete_races_with_appends(replacement):
     cluster = prolonged_at_a_cut_off_replica("SET @ old")
     lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
     race(cluster, *[(0, cluster.second, on_numbered_key(0, line)) for line in lines])
@@ -376,7 +378,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_replica_that_was_down_can_extend_the_ttl_of_a_value_on_a_fallback(write):
+def test_a_ttl_removed_by_a_returning_replica_keeps_a_value_that_expired_on_a_fallback(write):
     cluster = tagged_cluster()
     cluster.kill(cluster.first)
     cluster.call(cluster.second, on_numbered_key(0, "wait 1000; SET @ a EX 5"))

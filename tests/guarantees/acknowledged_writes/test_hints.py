@@ -46,7 +46,7 @@ def test_a_restarted_fallback_delivers_its_hints_without_traffic(while_the_holde
     assert bodies[holder - 1] is None
 
 
-def test_a_replica_that_was_only_suspected_gets_its_hints_at_the_next_pass() -> None:
+def test_a_suspected_replica_that_never_disconnected_still_gets_its_hints() -> None:
     """No event signals that the replica is reachable again, because it was only suspected and never disconnected."""
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
@@ -116,7 +116,7 @@ def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
 
 
 def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absence() -> None:
-    """The replica's next absence is timed from its own start."""
+    """The earlier absence does not count towards the time for which hints wait."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     for value, expected in ((b"first", {}), (b"second", {fallback: {write_replicas[2]: 1}})):
@@ -172,7 +172,7 @@ def restart_with_ring(cluster: SmallCluster, ring: Ring, gone: int) -> None:
 
 
 def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
-    """A replica of many keys is gone for good. Each write was acknowledged by fallbacks alone, or by replicas too."""
+    """Write keys while the last member is down. Returns the cluster, that member's number and the keys."""
     cluster = SmallCluster(size=size)
     gone = size
     keys = [b"k%d" % index for index in range(20)]
@@ -198,7 +198,8 @@ def test_hints_for_a_member_that_left_reach_the_current_replicas() -> None:
 
 
 def test_a_fallback_that_becomes_a_replica_keeps_the_writes_in_its_hints() -> None:
-    """In a cluster of four every survivor is a replica of nearly everything: it has to merge its own hints."""
+    """With three members left, the fallback is a replica of every key, and must merge its hints into its own
+    records."""
     cluster = SmallCluster(size=4)
     gone = 4
     key = next(key for key in (b"k%d" % index for index in range(100)) if gone in cluster.preference_list(key)[0])
@@ -215,7 +216,7 @@ def test_a_fallback_that_becomes_a_replica_keeps_the_writes_in_its_hints() -> No
         assert cluster.values(replica, key, r=1) == [b"only here"]
 
 
-def test_a_hint_stays_while_a_replica_is_away_and_other_hints_are_delivered() -> None:
+def test_only_hints_that_an_absent_replica_needs_are_kept_after_a_member_leaves() -> None:
     cluster, gone, keys = scenario(5)
     restart_with_ring(cluster, ring_without(cluster, gone), gone)
     away = 1

@@ -92,7 +92,7 @@ def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
         (old_copy_arrives_first, [actor_without_epochs, epoch_per_key]),
     ],
 )
-def test_the_first_write_after_data_loss_survives_only_because_of_the_new_epoch(
+def test_a_write_after_data_loss_survives_with_a_new_epoch_and_is_lost_under_weaker_rules(
     survives, weaker_rules: list[ActorChoice]
 ) -> None:
     assert survives(production_actor_rule)
@@ -244,7 +244,7 @@ KEY = b"k"
 
 
 @pytest.mark.parametrize("anti_entropy", [False, True])
-def test_a_restored_disk_loses_neither_the_writes_of_others_nor_its_next_one(anti_entropy: bool) -> None:
+def test_a_node_restored_from_an_old_disk_loses_neither_earlier_writes_nor_its_next_write(anti_entropy: bool) -> None:
     cluster = SmallCluster(anti_entropy=anti_entropy)
     add_sibling(cluster, 2, b"1")
     snapshot = dict(cluster.engines[2].data)
@@ -352,7 +352,7 @@ def test_a_node_restored_from_an_older_copy_gives_its_next_write_a_new_version()
 
 @pytest.mark.parametrize("restarts", [1, 3])
 def test_a_restart_is_not_mistaken_for_a_restored_disk(restarts: int) -> None:
-    """Each incarnation reserves more epochs than the last. That does not indicate a copy, so the actors stay."""
+    """Each restart reserves more epochs. That is no sign of a restored disk, so the node keeps its actor id."""
     cluster, _ = with_a_copy_of_n2()
     for _ in range(restarts):
         restarted(cluster, 2)
@@ -384,8 +384,7 @@ def test_peers_remember_a_nodes_incarnation_across_their_own_restarts() -> None:
 
 
 def test_epochs_that_no_peer_has_seen_are_not_issued_again_after_a_restore() -> None:
-    """The later incarnation died before it could report all epochs that it had reserved. Its clock bounds their
-    number."""
+    """The node died before peers learned of all its reserved epochs. The elapsed time bounds how many it used."""
     cluster, disk = with_a_copy_of_n2()
     epochs = cluster.nodes[2].storage.epochs
     cluster.muted |= {1, 3}
@@ -480,8 +479,8 @@ def test_a_lost_connection_does_not_start_a_new_incarnation() -> None:
     assert cluster.counter("incarnations_begun_anew") == 0
 
 
-def test_the_votes_of_a_restored_machine_count_as_forgotten() -> None:
-    """The same holds for a restored disk."""
+def test_a_machine_restored_from_a_snapshot_cannot_undo_a_metadata_change_that_it_voted_for() -> None:
+    """The machine's earlier votes count as forgotten, as they do after a disk restore."""
     cluster = SmallCluster()
     picture = snapshot_of(cluster, 2)
     cluster.kill(3)

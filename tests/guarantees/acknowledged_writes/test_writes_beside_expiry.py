@@ -21,7 +21,7 @@ from tests.unit.exchange_cluster import stored_key
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
-# --- A pop, a drain or a write with a context leaves an expired value that another region has extended.
+# --- A pop, a counter reset or a write with a context keeps an expired value whose TTL another region extended.
 
 
 CASES: list[tuple[str, str, str, Any]] = [
@@ -321,8 +321,7 @@ def test_increments_across_a_partition_survive_a_reset_although_the_key_expired_
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_ttl_changes_that_race_with_counter_resets_lose_no_unseen_increment(seed: int) -> None:
-    """A TTL change that has read a counter rewrites its element `LATEST`, which must not lose the minority's
-    increment."""
+    """A TTL change rewrites the counter's `LATEST` element, and must keep the increment made on the minority side."""
     cluster, rng = tagged_cluster(), Random(seed)
     majority = sorted(set(cluster.nodes) - {cluster.first, cluster.fallback})
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 50; EXPIRE @ 6"))
@@ -395,7 +394,7 @@ def test_a_counter_reset_keeps_the_increments_of_a_healthy_region(creation: str)
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_counter_reset_that_hides_increments_is_caught() -> None:
+def test_the_tests_catch_a_counter_reset_that_hides_increments() -> None:
     with caught("a-drain-hides-concurrent-increments"):
         test_a_counter_reset_keeps_the_increments_of_a_healthy_region(CREATIONS[0])
 
@@ -409,7 +408,7 @@ def test_a_counter_reset_that_hides_increments_is_caught() -> None:
         ("INCR @; EXPIRE @ 500; GETSET @ 0; SET @ 0", False),
     ],
 )
-def test_only_a_counter_with_a_ttl_retains_elements_after_a_reset(writes: str, has_elements: bool) -> None:
+def test_a_reset_counter_keeps_internal_elements_only_if_it_has_a_ttl(writes: str, has_elements: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"{writes}; wait 100; PING"))
     record = record_at(cluster, cluster.second, b"{k}0")

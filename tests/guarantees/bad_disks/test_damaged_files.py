@@ -357,7 +357,7 @@ def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["engine.state", "engine.high-water-mark"])
-def test_a_store_without_its_marker_files_is_treated_as_possibly_incomplete(
+def test_a_store_with_a_damaged_marker_file_reports_possibly_lost_writes(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     name = newest_file_with(store, part)
@@ -392,7 +392,7 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     """RocksDB's reader loops forever on some record types, so it runs in a separate process with a time limit. A length
-    that has become larger makes what follows look like an unfinished last record."""
+    field that has grown makes all later records look like one unfinished write."""
     name = newest_file_with(store, part)
     others = {key: content for key, content in store.items() if "OPTIONS" not in key}
     paths = []
@@ -430,7 +430,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
 
 
 @pytest.mark.extended
-def test_the_recorded_log_length_is_updated_after_the_write(folder: Path) -> None:
+def test_the_high_water_mark_is_updated_only_after_the_write(folder: Path) -> None:
     """In the other order, a process killed between the two steps would have claimed a write that is missing."""
     engine = RocksDbEngine(folder / "n1", lambda callback: None)
     commit = engine._commit

@@ -19,7 +19,7 @@ from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, delet
 from tests.unit.exchange_cluster import exchange
 from tests.unit.small_cluster import SmallCluster
 
-# --- Every byte is flipped, and everything is cut off at every offset. Compare bitcask#212, riak_kv#1120.
+# --- Each stored object is corrupted and truncated at every offset. Compare bitcask#212, riak_kv#1120.
 
 
 VALUE = b"the only right value"
@@ -150,7 +150,7 @@ def _ceiling_of(stored: bytes) -> int:
     return msgspec.msgpack.decode(stored[8:], type=list[int])[0]
 
 
-# --- The sweep passes over what it cannot read, and survives a kill at any point. Compare riak_kv#1659, #1824, #1039.
+# --- The sweep skips unreadable objects, and survives a kill at any point. Compare riak_kv#1659, #1824, #1039.
 
 
 KEYS = [b"k%d" % index for index in range(12)]

@@ -150,7 +150,7 @@ def test_a_clients_gets_start_only_while_their_values_fit_in_memory(name: str) -
     assert clients.memory.reading_bytes == clients.memory.held_bytes == 0
 
 
-def test_a_client_that_does_not_read_leaves_room_for_others() -> None:
+def test_a_client_that_does_not_read_its_replies_leaves_memory_for_other_clients() -> None:
     clients = Clients(bytes_max=10 * SHARE)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()

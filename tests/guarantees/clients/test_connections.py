@@ -141,7 +141,7 @@ def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, troubl
         asyncio.run(main(cluster))
 
 
-def test_an_unknown_outcome_stays_unknown_through_all_retries(flavour: str) -> None:
+def test_a_write_with_a_lost_reply_stays_unknown_even_if_its_retries_are_refused(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         replies = [CLOSE]
 
@@ -164,7 +164,7 @@ def test_an_unknown_outcome_stays_unknown_through_all_retries(flavour: str) -> N
 
 @pytest.mark.extended
 @pytest.mark.integration
-def test_clients_ride_out_a_short_outage_of_the_cluster(flavour: str, cluster: RealCluster) -> None:
+def test_client_calls_succeed_across_a_short_outage_of_the_cluster(flavour: str, cluster: RealCluster) -> None:
     async def main() -> None:
         async with connected(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
             bucket = db.bucket("b")

@@ -1,4 +1,4 @@
-"""A change of `conflicts`, or a restore, revives no dead value and ends no live one."""
+"""A change of `conflicts`, or a restore, neither revives a deleted or expired value nor drops a live one."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def with_later_string(early: str, late: str = "", cluster: RedisCluster | None =
 
 
 def backup_of(cluster: RedisCluster) -> list[RestoredRecord]:
-    """The pages of the key, children first, and its record."""
+    """Return a backup of the key `b:{k}0`: its pages, children first, and then its record."""
     node, body = cluster.nodes[cluster.first], cluster.bodies(b"{k}0")[cluster.first - 1]
     assert body is not None
     ids, found = roots_of(decode_record(body).elements), [body]
@@ -187,7 +187,7 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
 
 
 @pytest.mark.slow
-def test_a_stalled_conversion_finishes_although_the_pages_that_it_read_were_collected() -> None:
+def test_a_stalled_bucket_conversion_finishes_after_its_pages_were_garbage_collected() -> None:
     cluster = tagged_cluster()
     _, before = partly_expired("SADD", 3_000, 200, cluster)
     stall_conversion_scan(cluster, cluster.second)
@@ -371,7 +371,7 @@ def test_a_converted_or_restored_key_keeps_its_ttl(
 
 
 def after_isolated_writes(properties: list[str], steps: list[tuple[int, str]]) -> RedisCluster:
-    """Each step gives commands to one of three replicas, which cannot reach each other."""
+    """Run each (replica index, commands) step while the three replicas are isolated. Returns the healed cluster."""
     cluster = tagged_cluster(*properties, "w=1", "r=1")
     replicas = cluster.preference_list(b"{k}")[0]
     isolate(cluster, *replicas[:2])
@@ -457,7 +457,7 @@ def test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route: tuple[str, 
 @pytest.mark.extended
 @pytest.mark.sources
 @pytest.mark.parametrize("route", ROUTES)
-def test_a_merge_that_revives_an_unchosen_proposal_is_caught(route: tuple[str, ...]) -> None:
+def test_the_tests_catch_a_merge_that_revives_an_unchosen_paxos_proposal(route: tuple[str, ...]) -> None:
     with caught("a-merge-revives-a-lost-proposal"):
         test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route, Source.OWN_REGISTERS)
 

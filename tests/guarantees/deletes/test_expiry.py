@@ -121,7 +121,7 @@ def test_a_listing_uses_the_answering_nodes_clock_even_if_that_node_holds_no_rep
     assert listed(cluster, write_replicas[0]) == [b"k"]
 
 
-# --- An expiry in the past ends the key on nodes with slower clocks too.
+# --- An expiry time in the past removes the key on nodes with slower clocks too.
 
 
 def with_a_slow_clock(conflicts: str) -> RedisCluster:

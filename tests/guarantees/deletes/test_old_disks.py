@@ -97,9 +97,9 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted
 
 
 @pytest.mark.parametrize("alone_ms", [500, QUIET_MS + 1_000])
-def test_a_founder_detects_missed_tombstone_collections_even_after_running_its_own(alone_ms: float) -> None:
-    """The value was deleted and collected before the others joined. Restored to an earlier state, the founder collects
-    other keys of the same partition, or is about to."""
+def test_a_restored_founder_revives_no_deleted_value_even_after_collecting_other_tombstones(alone_ms: float) -> None:
+    """The value and its tombstone were gone before the other members joined. The founder is then restored to a snapshot
+    that has the value, and runs its own collection in the same partition."""
     cluster = MembershipCluster(1, anti_entropy=True, options=QUICK_COLLECTION)
     assert isinstance(cluster.put(1, KEY, b"v"), PutResult)
     for key in KEYS:
@@ -197,8 +197,7 @@ def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -
 @pytest.mark.extended
 @pytest.mark.parametrize("answer_after_ms", [0, 7_000])
 def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(answer_after_ms: int) -> None:
-    """The read is in the machine's memory: it has read the old copy, and asks another replica when the first is
-    silent."""
+    """The snapshot holds a read in progress, which has the old local copy and is about to ask another replica."""
     cluster = cluster_with_data()
     key = COLLECTED[0]
     cluster.muted = {1, 2}

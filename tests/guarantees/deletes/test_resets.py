@@ -1,4 +1,4 @@
-"""A delete of a counter or HyperLogLog removes what it has seen for good, and leaves concurrent additions."""
+"""A delete of a counter or HyperLogLog permanently removes the additions that it has seen, and keeps the others."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sid
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_count_stays_exact_after_more_partitions_than_it_has_sketches() -> None:
+def test_a_hyperloglog_count_stays_exact_when_network_partitions_exceed_its_sketch_limit() -> None:
     cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", add(number, number + 1))

@@ -45,8 +45,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def slow_third(cluster: SmallCluster) -> list[int]:
-    """Two replicas hold the tombstone. The third still holds the value, because its writes are lost and its hint
-    expires."""
+    """Delete a key while the third replica misses the delete and its hint is lost. Returns the key's replicas."""
     write_replicas = cluster.preference_list(b"k")[0]
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
     read = cluster.get(write_replicas[0], b"k", r=3)
@@ -321,7 +320,7 @@ def test_a_cut_off_node_that_was_replaced_revives_no_deleted_value() -> None:
     check_nothing_comes_back(cluster)
 
 
-# --- A late tombstone leaves a key that was created again. Compare riak_kv PR1094 and PR226.
+# --- A late tombstone does not delete a key that was created again. Compare riak_kv PR1094 and PR226.
 
 
 def live_values(store: PureStore) -> list[bytes]:
@@ -506,7 +505,7 @@ def hints_being_delivered() -> TransferScenario:
 
 
 def _exchanging(initiator: int, peer: int) -> TransferScenario:
-    """`peer` and `initiator` are positions in the preference list. The second replica has no data."""
+    """Start a repair exchange between two positions of the preference list. The second replica has no data yet."""
     moving = TransferScenario(3)
     cluster, write_replicas = moving.cluster, moving.write_replicas
     cluster.cut(write_replicas[1], write_replicas[0])

@@ -77,7 +77,7 @@ def test_restoring_a_member_loses_no_decided_change_and_decides_none_twice(copy:
 
 
 @pytest.mark.sources
-def test_a_restored_voter_that_votes_is_caught() -> None:
+def test_the_tests_catch_a_restored_voter_that_votes() -> None:
     with caught("a-voter-that-was-set-back-votes"):
         test_restoring_a_member_loses_no_decided_change_and_decides_none_twice("of a running node")
 
@@ -249,7 +249,7 @@ def test_the_cluster_can_decide_changes_again_after_all_nodes_are_restored_from_
     assert all(list(node.buckets()) == [b"b"] for node in cluster.nodes.values())
 
 
-# --- A founder that is restored to when it was alone gives the others time to connect.
+# --- A founder restored to a snapshot from before the others joined waits for them to connect.
 
 
 KEY = b"k"
@@ -284,7 +284,8 @@ def test_a_restored_founder_serves_once_the_other_members_have_connected(machine
 
 @pytest.mark.parametrize("machine_restarts", [False, True])
 def test_a_restored_founder_serves_alone_if_there_are_no_others(machine_restarts: bool) -> None:
-    """A cluster of one node is restored from a backup like any other. What others have is merged when they connect."""
+    """The node cannot tell that it once had peers, so it serves after a wait. Their data is merged when they
+    connect."""
     cluster = restore_member(machine_restarts)
     cluster.run_until(lambda: cluster.nodes[1].serves, "nobody has connected", HESITATION_MS + 100)
     assert isinstance(cluster.put(1, b"alone", b"v"), PutResult)
@@ -338,7 +339,7 @@ def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(fo
 
 
 @pytest.mark.sources
-def test_a_founder_that_starts_a_new_cluster_after_losing_its_disk_is_caught() -> None:
+def test_the_tests_catch_a_founder_that_starts_a_new_cluster_after_losing_its_disk() -> None:
     with caught("refilled-founders-begin-anew"):
         test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(1)
 
@@ -351,7 +352,7 @@ def test_a_restored_founder_answers_no_request_before_the_others_have_connected(
     assert isinstance(cluster.get(1, KEYS[0], 1), Failure)
 
 
-# --- A cluster file is new only until a node has served with it.
+# --- A cluster file can create a new cluster only until a node has served with it.
 
 
 def file_of(members: int) -> ClusterFile:
@@ -362,7 +363,7 @@ def file_of(members: int) -> ClusterFile:
     )
 
 
-def test_a_cluster_file_counts_as_unused_until_a_node_has_served_with_it(tmp_path: Path) -> None:
+def test_a_cluster_file_can_create_a_new_cluster_only_until_a_node_has_served_with_it(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     write_cluster_file(path, file_of(1))
     directory = DataDirectory.open(tmp_path / "n1")

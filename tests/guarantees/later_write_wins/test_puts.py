@@ -168,7 +168,7 @@ def test_a_put_replaces_values_that_its_coordinator_has_not_seen(conflicts: str,
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_puts_second_round_without_a_new_version_is_caught() -> None:
+def test_the_tests_catch_a_puts_second_round_without_a_new_version() -> None:
     with caught("the-second-round-never-makes-a-new-event"):
         test_a_put_replaces_values_that_its_coordinator_has_not_seen("lww", 60_000)
 
@@ -243,7 +243,7 @@ def test_simultaneous_puts_leave_at_least_one_value(seed: int) -> None:
     assert cluster.values(1, b"k", r=3)
 
 
-def test_a_put_retried_at_another_node_gets_its_own_versions() -> None:
+def test_a_put_retried_at_another_node_is_stored_under_that_nodes_actor_id() -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts="lww"))
     assert isinstance(cluster.put(3, b"k", b"one", operation=7), PutResult)
     cluster.world.run(100)
@@ -268,7 +268,7 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
 
 
 @always_writable
-def test_a_slow_earlier_put_does_not_let_an_acknowledged_put_overwrite_a_later_one(conflicts: str) -> None:
+def test_a_delayed_earlier_put_does_not_make_an_old_value_overwrite_a_later_one(conflicts: str) -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
     cluster.link_ms[1, 2] = 40

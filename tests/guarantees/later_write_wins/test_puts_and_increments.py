@@ -211,7 +211,7 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
     assert str(client.receive()).startswith("UNKNOWN")
 
 
-# --- A put that reaches a replica through repair first still replaces older increments, and leaves later ones.
+# --- A put that reaches a replica through repair first still replaces older increments, and keeps later ones.
 
 
 FORGETS = [False, pytest.param(True, marks=pytest.mark.sources)]
@@ -255,7 +255,7 @@ def test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it(
 
 
 @pytest.mark.sources
-def test_an_overtaken_put_that_leaves_older_elements_is_caught() -> None:
+def test_the_tests_catch_an_overtaken_put_that_leaves_older_elements() -> None:
     with caught("an-overtaken-put-leaves-older-cells"):
         test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it("siblings", "INCRBY @ 5", False)
 
@@ -289,7 +289,7 @@ def test_an_increment_of_a_value_whose_put_is_still_in_flight_survives(conflicts
 @always_writable
 @pytest.mark.parametrize("forgets", FORGETS)
 @pytest.mark.parametrize("delete", [False, True])
-def test_an_increment_survives_after_a_put_that_missed_no_write(conflicts: str, forgets: bool, delete: bool) -> None:
+def test_an_increment_that_overtakes_a_put_or_delete_is_kept(conflicts: str, forgets: bool, delete: bool) -> None:
     cluster, answer = overtaken_put(conflicts, "GET @", "INCR @", delete, forgets=forgets)
     assert answer.kind == "unknown" if forgets else isinstance(answer, PutResult)
     assert agreed_reply(cluster, "GET @") == (b"1" if delete else b"101")
@@ -342,7 +342,7 @@ def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> No
 
 
 @always_writable
-def test_a_delete_that_missed_only_strings_keeps_a_later_increment(conflicts: str) -> None:
+def test_an_increment_that_overtakes_a_delete_is_kept_if_the_delete_missed_only_strings(conflicts: str) -> None:
     cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
     assert agreed_reply(cluster, "GET @") == b"1"
 
@@ -400,7 +400,7 @@ def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: byt
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("operation", [0, 7])
-def test_one_replica_can_veto_a_puts_second_round(operation: int) -> None:
+def test_a_put_has_an_unknown_outcome_if_one_replica_reports_that_it_was_already_replaced(operation: int) -> None:
     cluster, answers = SlowLinks("siblings"), []
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}

@@ -31,7 +31,7 @@ from tests.unit.small_cluster import SmallCluster
 
 
 def with_a_missed_put(ahead_ms: float) -> SmallCluster:
-    """Node 1's clock is fast, and it has put `old`, which has not reached node 3."""
+    """Return a cluster in which node 1, whose clock is fast, has put `old`, and node 3 has not received it yet."""
     cluster = SmallCluster()
     configure(cluster, strict="true", durability="fsync")
     cluster.ports[1].skew_ms = ahead_ms
@@ -110,7 +110,7 @@ SEEDS = 60
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_replica_that_receives_an_edit_before_its_put_does_not_make_the_put_repeat(write: str) -> None:
+def test_an_edit_survives_if_it_reaches_a_replica_before_the_put_that_it_read(write: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {(setter, other): [], (editor, setter): []}
@@ -125,7 +125,7 @@ def test_a_replica_that_receives_an_edit_before_its_put_does_not_make_the_put_re
 
 @pytest.mark.parametrize("line", PUTS)
 @pytest.mark.parametrize("write", WRITES)
-def test_a_puts_second_round_stays_hidden_if_it_races_with_an_edit(write: str, line: str) -> None:
+def test_a_put_does_not_reappear_when_its_second_round_races_with_an_edit(write: str, line: str) -> None:
     cluster = SlowLinks("siblings")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {link: [] for node in (editor, other) for link in ((setter, node), (node, setter))}
@@ -143,7 +143,7 @@ def test_a_puts_second_round_stays_hidden_if_it_races_with_an_edit(write: str, l
     assert [cluster.read(node)[1] for node in cluster.nodes] == [expected] * 4
 
 
-def test_a_put_with_an_operation_id_does_not_overwrite_a_later_edit_when_it_repeats() -> None:
+def test_a_delayed_put_with_an_operation_id_does_not_overwrite_a_later_append() -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
     cluster.held = {(setter, other): [], (editor, setter): []}
@@ -182,7 +182,7 @@ def test_a_retried_put_does_not_undo_an_append_that_raced_with_its_second_round(
 
 
 class Race:
-    """A put of `v`, a put of `uu` and a write that reads, with their messages in a random order."""
+    """Races a put of `v`, a put of `uu` and a read-modify-write, and delivers their messages in a random order."""
 
     def __init__(self, cluster: SlowLinks, seed: int) -> None:
         self.cluster, self.rng, self.key = cluster, random.Random(seed), f"b:{{k}}{seed}"
@@ -236,7 +236,7 @@ class Race:
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_put_with_an_operation_id_is_not_revived_in_any_message_order(conflicts: str, write: str) -> None:
+def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(conflicts: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run("KV.PUT b:{k} v OP 7", write)]
@@ -382,7 +382,7 @@ def test_a_put_replaced_by_its_retry_does_not_remove_a_later_write() -> None:
     assert final_values(cluster) == [b"u"]
 
 
-def test_last_write_wins_picks_the_same_edit_attempt_in_every_merge_order() -> None:
+def test_a_retried_edit_wins_over_the_put_that_it_replaced_in_every_merge_order() -> None:
     ended = (name_of_operation(7),)
     edit, its_retry = [Sibling(actor, 1, time, b"new", operation=8, ended=ended) for actor, time in ((2, 5), (1, 6))]
     records = [Record({one.actor: 1}, [one]) for one in (edit, its_retry, Sibling(3, 1, 7, b"v", operation=7))]
@@ -403,7 +403,7 @@ def test_a_full_list_of_replaced_operation_ids_drops_the_oldest() -> None:
     assert list(stored(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
 
 
-def test_ids_of_read_values_and_ids_of_retries_do_not_evict_each_other() -> None:
+def test_the_bounded_list_of_operation_ids_keeps_room_for_both_retries_and_read_values() -> None:
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]
@@ -437,7 +437,7 @@ def test_a_put_attempt_that_a_long_partition_delays_stays_hidden() -> None:
     assert cluster.read(cluster.first)[1] == [b"new"]
 
 
-# --- The second round of a write to a collection leaves later assignments.
+# --- The second round of a write to a collection keeps later assignments.
 
 
 def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[ElementWrite, list, Record]:

@@ -201,7 +201,7 @@ def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflict
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_discarded_ttl_that_wins_a_merge_is_caught() -> None:
+def test_the_tests_catch_a_discarded_ttl_that_wins_a_merge() -> None:
     with caught("a-dropped-lifetime-beats-a-later-one"):
         test_the_later_ttl_change_wins_whichever_command_replaced_the_value("siblings", "DEL b:k")
 
@@ -323,7 +323,7 @@ def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
 
 @pytest.mark.sources
 @every_kind
-def test_the_ttl_of_an_increment_does_not_pass_to_the_next_value(conflicts: str) -> None:
+def test_a_ttl_set_by_an_increment_does_not_apply_to_the_value_that_replaces_the_counter(conflicts: str) -> None:
     """The increment sets a TTL, as HTTP's `?ttl=` does, on a counter that began as a string."""
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ 4"))

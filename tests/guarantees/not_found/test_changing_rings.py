@@ -67,8 +67,8 @@ def advance(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, end: 
 
 
 def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[MembershipCluster, bool]:
-    """Return a cluster in which the deaf nodes use `older` and the others `newer`, and whether that state was
-    reached."""
+    """Return a cluster in which the `deaf` nodes, which get no ring messages, are at plan stage `older` and the others
+    at `newer`. Also returns whether that state was reached."""
     cluster = strict_cluster(5)
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
@@ -162,7 +162,7 @@ def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newe
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_plan_stage_that_waits_for_no_confirmation_is_caught() -> None:
+def test_the_tests_catch_a_plan_that_advances_without_confirmations() -> None:
     with caught("stages-do-not-wait-for-confirmations"):
         test_no_read_misses_a_write_made_under_another_ring_version(READ_OLD, AFTER, (1, 5))
 

@@ -76,7 +76,7 @@ def test_a_not_found_reply_needs_answers_from_r_replicas(down: int) -> None:
             assert is_unavailable(answer) if r > 3 - down else answer == GetResult(answer.context, []), (number, r)
 
 
-def test_a_delete_that_only_fallbacks_hold_does_not_prove_not_found() -> None:
+def test_a_key_stays_unavailable_if_only_fallbacks_hold_its_delete() -> None:
     """The delete's coordinator may not have seen the value that it should delete."""
     cluster, _, fallbacks = with_replicas_down(3)
     assert isinstance(cluster.delete(fallbacks[0], KEY, EMPTY_CONTEXT), PutResult)
@@ -216,7 +216,7 @@ def test_a_strict_bucket_fails_if_no_reachable_replica_can_confirm_the_result(de
 
 
 @pytest.mark.extended
-def test_the_only_replica_of_a_key_does_not_report_a_missed_write_as_absent() -> None:
+def test_a_returning_sole_replica_does_not_report_a_key_written_in_its_absence_as_not_found() -> None:
     """There is no other replica to read from, so the value is briefly unavailable, and not absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     configure(cluster, n="1")
@@ -238,7 +238,7 @@ def test_the_only_replica_of_a_key_does_not_report_a_missed_write_as_absent() ->
 
 
 def refilled_while_one_reboots(strict: str) -> SmallCluster:
-    """n1 and n3 have acknowledged a write that n2 missed; n1 has a new disk, and n3 is down."""
+    """Return a cluster in which n1 and n3 acknowledged a write that n2 missed, n1 has a new disk, and n3 is down."""
     cluster = SmallCluster(anti_entropy=True)
     set_bucket(cluster, b"b", strict=strict)
     cluster.world.run(1_000)
@@ -271,14 +271,14 @@ def test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down(strict: 
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_bootstrap_from_too_few_replicas_is_caught() -> None:
+def test_the_tests_catch_a_bootstrap_from_too_few_replicas() -> None:
     with caught("a-new-disk-is-filled-from-whoever-is-there"):
         test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
 
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_an_empty_store_that_answers_reads_before_it_is_filled_is_caught() -> None:
+def test_the_tests_catch_an_empty_store_that_answers_reads_before_it_is_filled() -> None:
     with caught("an-empty-store-answers-as-if-it-were-filled"):
         test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
 
@@ -350,7 +350,7 @@ def test_a_read_from_another_region_needs_r_replicas(reaches_two: bool) -> None:
 # --- A restarted node waits for its peers before it accepts clients.
 
 
-def test_a_restarted_node_waits_only_for_peers_that_fallbacks_could_replace() -> None:
+def test_a_restarted_node_waits_only_for_peers_in_its_region_and_only_if_fallbacks_exist() -> None:
     assert awaited_peers(SmallCluster(3).nodes[2]) == []
     assert awaited_peers(SmallCluster(5).nodes[2]) == [1, 3, 4, 5]
     assert awaited_peers(SmallCluster(8, regions=("eu", "us")).nodes[2]) == [4, 6, 8]

@@ -114,7 +114,7 @@ def test_a_forwarded_write_that_arrives_twice_is_applied_once() -> None:
 
 
 @pytest.mark.sources
-def test_a_forwarded_write_that_is_applied_twice_is_caught() -> None:
+def test_the_tests_catch_a_forwarded_write_that_is_applied_twice() -> None:
     with caught("a-forward-that-comes-twice-is-done-twice"):
         test_a_forwarded_write_that_arrives_twice_is_applied_once()
 
@@ -126,7 +126,8 @@ KEY = b"k"
 
 
 def one_copy_out_of_reach() -> tuple[SmallCluster, list[int], list[int]]:
-    """A strict bucket; the value is acknowledged by the first two of its replicas, and the first has lost its disk."""
+    """Store a value on the first two replicas of a strict bucket while the third is down, then wipe the first. Returns
+    the cluster, the replicas and the other nodes."""
     cluster = SmallCluster(5, anti_entropy=True)
     set_bucket(cluster, b"b", strict="true")
     replicas, others = cluster.preference_list(KEY)
@@ -162,7 +163,9 @@ def test_a_put_has_an_unknown_outcome_if_only_new_replicas_could_confirm_it(rais
 @pytest.mark.extended
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("quarter_ms", range(0, 40, 2))
-def test_a_restarted_put_remembers_which_replicas_are_bootstrapping(delete: bool, quarter_ms: int) -> None:
+def test_a_put_acknowledged_during_a_ring_change_survives_although_replicas_are_bootstrapping(
+    delete: bool, quarter_ms: int
+) -> None:
     """The ring may change at any moment of the put."""
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.delay_ms[second] = 400
@@ -183,7 +186,7 @@ def test_a_restarted_put_remembers_which_replicas_are_bootstrapping(delete: bool
         assert cluster.values(first, KEY, 3) == left, f"acknowledged, {quarter_ms / 4} ms after the change"
 
 
-# --- A command that meets a change of `conflicts` is not done, and can be tried again.
+# --- A command that runs during a change of `conflicts` fails without effect, and can be retried.
 
 
 @pytest.mark.sources

@@ -74,7 +74,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
 
-def test_a_pop_returns_the_value_that_it_removed_even_if_that_changed_after_the_prepare() -> None:
+def test_getdel_returns_the_value_that_it_removed_even_if_the_key_changed_after_its_prepare() -> None:
     cluster = tagged_cluster()
     change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
@@ -82,7 +82,7 @@ def test_a_pop_returns_the_value_that_it_removed_even_if_that_changed_after_the_
 
 
 @pytest.mark.slow
-def test_a_pop_that_the_first_region_has_not_stored_returns_its_element_in_the_error() -> None:
+def test_a_pop_cut_off_from_the_ordering_region_returns_its_element_in_the_error() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ job; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
@@ -252,7 +252,7 @@ def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
     assert gets_job(cluster, server, pop, closes=False)
 
 
-def test_a_half_closed_client_is_served_again_after_the_node_stalls() -> None:
+def test_a_half_closed_client_can_pop_again_once_the_node_has_recovered_from_a_stall() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:k job")
     server = stalled_server(cluster)

@@ -1,4 +1,4 @@
-"""A retried put or delete of a whole collection leaves the writes that came after its first attempt."""
+"""A retried put or delete of a whole collection keeps the writes that came after its first attempt."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def part(kind: str, begin: int, end: int) -> str:
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
 @pytest.mark.parametrize("members", [100, 1_000])
-def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts: str, kind: str, members: int) -> None:
+def test_retrying_the_first_part_of_a_large_put_keeps_the_later_parts(conflicts: str, kind: str, members: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     attempt(cluster, kind, document=collection_json(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
@@ -151,7 +151,7 @@ def test_a_retried_first_part_counts_as_done_after_later_parts_arrived(conflicts
         (2, 2, "HSET b:k more 1"),
     ],
 )
-def test_a_lost_collection_put_does_not_count_as_done_just_because_the_key_has_its_members(
+def test_a_retried_collection_put_is_not_acknowledged_merely_because_its_members_exist(
     conflicts: str, members: int, held: int, then: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")

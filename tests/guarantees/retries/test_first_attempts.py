@@ -43,7 +43,7 @@ OPERATION = 7
 
 
 def retried_elsewhere() -> SmallCluster:
-    """Node 3 has stored `one` and is cut off; `one` was written once more through node 1."""
+    """Return a cluster in which node 3 stored a put of `one` and was cut off, and the put was retried at node 1."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"before")
     cluster.delay_ms[3] = 50
@@ -72,7 +72,7 @@ def test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(later: 
 
 
 @pytest.mark.sources
-def test_a_first_attempt_that_survives_its_replaced_retry_is_caught() -> None:
+def test_the_tests_catch_a_first_attempt_that_survives_its_replaced_retry() -> None:
     with caught("no-attempt-ends-with-another"):
         test_a_write_that_replaces_a_retried_write_replaces_all_its_attempts(b"two", 1)
 
@@ -141,7 +141,7 @@ def test_a_late_first_attempt_does_not_undo_writes_made_after_its_retry(later: b
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_the_context_of_a_delete_lists_the_operation_ids_that_it_replaced(later: bytes | None) -> None:
+def test_a_write_with_the_context_of_a_delete_also_replaces_a_delayed_first_attempt(later: bytes | None) -> None:
     """The next writer passes the context to a node that holds the first attempt, and has not received the delete."""
     cluster = retried_elsewhere()
     deleted = cluster.delete(1, b"k", None)
@@ -164,7 +164,7 @@ def retry(cluster: RedisCluster, operation: int, **more: object) -> PutResult | 
 
 
 def after_a_failure(conflicts: str = "siblings", clients: int = CLIENTS, **more: object) -> RedisCluster:
-    """`first` has stored the attempt at operation 25 and is down. All operations were retried through `second`."""
+    """Return a cluster in which `first` stored operation 25 and was cut off, and all clients retried at `second`."""
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.delay_ms[cluster.first] = 50
     cluster.nodes[cluster.first].put(PutRequest(b"b", b"{k}", b"25", operation=25, **more), lambda _: None)
@@ -213,7 +213,7 @@ def test_a_write_that_merges_retried_siblings_remembers_all_their_operation_ids(
     assert values_after_healing(cluster) == {()}
 
 
-def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() -> None:
+def test_a_delete_through_a_returning_node_removes_all_attempts_of_retried_writes() -> None:
     cluster = after_a_failure()
     token = read_token(cluster)
     assert len(token) < 400
@@ -222,7 +222,7 @@ def test_a_returning_node_looks_up_the_retries_that_a_context_does_not_list() ->
     assert values_after_healing(cluster) == {()}
 
 
-def test_a_node_that_cannot_look_up_the_retries_refuses_the_context() -> None:
+def test_a_write_with_a_context_is_refused_if_its_node_cannot_look_up_replaced_retries() -> None:
     cluster = after_a_failure()
     refused = cluster.put(cluster.first, b"{k}", b"new", decode_context(read_token(cluster)), w=1)
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
@@ -354,7 +354,7 @@ def test_a_retry_of_a_deleted_write_succeeds_and_the_value_stays_deleted(conflic
 
 
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_retry_has_an_unknown_outcome_if_no_node_remembers_the_value(conflicts: str) -> None:
+def test_an_unmarked_retry_of_a_deleted_put_has_an_unknown_outcome_after_all_nodes_restart(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
     cluster.do(1, "DEL b:k")
@@ -423,7 +423,7 @@ def stored(cluster: ConversionCluster, node: int) -> Record:
 
 
 def delay_second_round(cluster: MembershipCluster, late: int) -> None:
-    """The node `late` does not learn that its put is contested, nor how the others have settled the key."""
+    """Hold back the messages from which node `late` would learn of a concurrent write, or of the merged record."""
 
     def settles(message: PeerMessage) -> bool:
         """True if the message changes the record without a new event."""

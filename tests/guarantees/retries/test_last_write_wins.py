@@ -23,7 +23,8 @@ def held(cluster: RedisCluster, node: int) -> list[Sibling]:
 
 
 def after_a_lost_retry() -> RedisCluster:
-    """`first` has a fast clock, has stored an attempt and is down. The retry has lost to a concurrent put."""
+    """Return a cluster in which the retry of a put has lost to a concurrent put. The first attempt is only on `first`,
+    which has a fast clock and is cut off."""
     cluster = tagged_cluster("conflicts=lww")
     first, second, third = cluster.first, cluster.second, third_of(cluster)
     isolate(cluster, first)
@@ -113,14 +114,14 @@ def after_a_lost_race() -> RedisCluster:
     return cluster
 
 
-def test_the_retry_of_a_put_replaces_the_older_value_that_its_first_attempt_lost_to() -> None:
+def test_a_prompt_retry_of_a_put_that_lost_by_timestamp_replaces_the_older_value() -> None:
     cluster = after_a_lost_race()
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)
     assert values_after_healing(cluster) == {(b"new",)}
 
 
-def test_a_late_retry_of_a_put_that_lost_is_not_applied_or_reported_as_done() -> None:
+def test_a_late_retry_of_a_put_that_lost_by_timestamp_is_unknown_and_not_applied() -> None:
     cluster = after_a_lost_race()
     cluster.world.run(30_000)
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)
@@ -175,7 +176,7 @@ def test_a_retry_of_the_winning_write_is_not_stored_again() -> None:
 @pytest.mark.parametrize(
     ("winner", "addition", "left"), [("SET @ 7", "INCR @", [b"7"]), ("SET @ 7; DEL @", "SADD @ a", [])]
 )
-def test_the_losing_write_is_garbage_collected_in_a_key_that_has_elements(
+def test_a_write_that_lost_by_timestamp_is_garbage_collected_from_a_key_with_elements(
     winner: str, addition: str, left: list[bytes]
 ) -> None:
     cluster, first, _ = race(winner)

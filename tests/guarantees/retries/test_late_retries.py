@@ -126,7 +126,7 @@ def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> No
     ],
 )
 @pytest.mark.usefixtures("no_background")
-def test_no_command_sees_a_late_retry_before_the_background_check_has_run(
+def test_a_late_retry_does_not_make_a_replaced_value_visible_to_any_command(
     conflicts: str, line: str, reply: bytes
 ) -> None:
     cluster = replaced(conflicts, "fallbacks")
@@ -274,7 +274,7 @@ def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None
     assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
 
-def test_a_full_list_of_operation_ids_still_has_room_for_a_second_round() -> None:
+def test_a_replaced_put_stays_replaced_even_if_the_keys_list_of_operation_ids_is_full() -> None:
     cluster = SlowLinks("siblings")
     for operation in range(1, WRITES):
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
@@ -298,7 +298,7 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
     assert "UNKNOWN" in str(put.replies()[0]) and cluster.values(setter, KEY, r=3) == [b"new"]
 
 
-def test_a_write_that_loses_by_timestamp_keeps_its_operation_ids() -> None:
+def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_timestamp() -> None:
     cluster = PartitionedCluster("lww")
     near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
     cluster.part(alone)

@@ -35,7 +35,7 @@ from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import command
 from tests.unit.small_cluster import SmallCluster
 
-# --- A bucket's `ttl` stays the bucket's, and a key's own expiry stays exact.
+# --- Keys without their own TTL follow the new bucket's `ttl`, and other keys keep their exact expiry time.
 
 
 WRITES = ["APPEND @ x", "INCR @", "HINCRBY @ f 1", "SADD @ m", "ZINCRBY @ 1 m", "PFADD @ m"]
@@ -121,7 +121,7 @@ def test_no_part_of_an_expired_collection_is_imported(tmp_path, monkeypatch) -> 
     assert cluster.do("SMEMBERS c:k") == [b"held"]
 
 
-def test_all_parts_of_a_collection_are_exported_with_the_ttl_of_the_first() -> None:
+def test_all_exported_parts_of_a_collection_get_the_ttl_of_its_first_part() -> None:
     async def read(cursor: bytes) -> list[Any]:
         return [b'["b"]', b"t", 0, 1, b"", 0] if cursor else [b'["a"]', b"t", 5_000, 1, b"b", 1]
 
@@ -141,7 +141,7 @@ def test_pxat_gives_a_put_an_exact_expiry(tmp_path, monkeypatch, conflicts: str,
     assert cluster.do(f"{put} PXAT {now_ms + 5_500}; PEXPIRETIME @", "b:k") == now_ms + 5_500
     for refused in ("PXAT 0", "PXAT soon", f"TTL 5 PXAT {now_ms}"):
         assert "PXAT" in str(cluster.call(cluster.first, f"{put} {refused}".replace("@", "b:k")))
-    emptied = "DEL @; " if "PUTPART" in put else ""  # A part leaves the lifetime of an existing key alone.
+    emptied = "DEL @; " if "PUTPART" in put else ""  # KV.PUTPART does not change an existing key's TTL.
     for past_ms in (now_ms - 1, 1):
         assert cluster.do(f"{emptied}{put} PXAT {past_ms}; EXISTS @", "b:k") == 0
     assert cluster.do("SADD b:k new; SMEMBERS b:k") == [b"new"]

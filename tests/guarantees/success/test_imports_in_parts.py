@@ -18,7 +18,7 @@ RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT
 
 
 def begin(cluster: RedisCluster, key: str, members: int = 200, options: str = "", kind: str = "set") -> tuple[str, str]:
-    """Write the first part. Returns the command for the second, without and with the context."""
+    """Put the first part of a collection. Returns the KV.PUTPART command for the second part, without and with CTX."""
     media_type = SET.replace("set", kind)
     context = cluster.call(
         cluster.first, f"KV.PUT {key} {collection_json(kind, 0, members)} TYPE {media_type} {options}"
@@ -98,7 +98,7 @@ def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str,
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
 
-def test_an_imported_part_is_refused_if_its_key_was_recreated_in_the_batch_of_the_first_part() -> None:
+def test_an_imported_part_is_refused_if_its_key_was_recreated_right_after_the_first_part() -> None:
     cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
@@ -136,7 +136,7 @@ def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
 
 @pytest.mark.parametrize(("conflicts", "kind"), [one for one in EVERY_TYPE if one[0] == "none"])
 @pytest.mark.parametrize("members", [20, 300])
-def test_an_imported_part_in_a_transaction_is_checked_only_at_the_leader(
+def test_an_imported_part_in_multi_is_reported_as_unchecked_unless_the_leader_runs_it(
     conflicts: str, kind: str, members: int
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")

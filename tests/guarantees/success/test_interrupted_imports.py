@@ -194,7 +194,7 @@ def test_a_resumed_import_rejects_the_row_of_an_incremented_key_and_continues(
     assert cluster.do("MGET c:k c:last") == [b"6", b"5"]
 
 
-def test_no_import_batch_continues_a_collection_whose_first_part_was_rejected(tmp_path, monkeypatch) -> None:
+def test_a_collection_is_not_imported_at_all_if_its_first_part_is_rejected(tmp_path, monkeypatch) -> None:
     cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
     assert cluster.run(parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
     assert cluster.do("EXISTS c:k") == 0

@@ -37,7 +37,7 @@ def transfers(cluster: MembershipCluster, number: int) -> dict[str, Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["leave", "replace"])
-def test_a_blocked_plan_names_the_dead_member_immediately_and_its_advice_works(kind: str) -> None:
+def test_a_plan_blocked_by_a_dead_member_names_it_and_suggests_a_command_that_works(kind: str) -> None:
     cluster = with_single_copies()
     cluster.wait_to_join(6)
     change = MembershipChange(kind, "n2", by="n6" if kind == "replace" else "")
@@ -185,7 +185,7 @@ def test_without_a_majority_commands_give_advice_immediately() -> None:
         assert cluster.world.now_ms - began_ms <= CONNECTING_MS + 100
 
 
-def test_force_and_status_name_the_next_step_until_it_is_done() -> None:
+def test_force_and_status_advise_resetting_n_until_writes_succeed_again() -> None:
     cluster = half_lost()
     forced = cluster.call(lambda reply: cluster.nodes[1].force(["n2"], reply))
     assert isinstance(forced, Admin)
@@ -207,7 +207,7 @@ def test_force_and_status_name_the_next_step_until_it_is_done() -> None:
     assert cluster.nodes[1].bucket_properties(DEFAULTS).n == 2, "and it follows the number of hosts again"
 
 
-def test_adding_a_node_makes_a_forced_cluster_writable_again() -> None:
+def test_adding_a_node_after_a_forced_removal_makes_the_cluster_writable_again() -> None:
     cluster = half_lost()
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n2"], reply)), Admin)
     cluster.until_steady()

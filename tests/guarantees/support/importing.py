@@ -137,7 +137,7 @@ class ImportCluster(RedisCluster):
 
 
 def in_parts(expiry_ms: int, count: int) -> bytes:
-    """`count` lines of 100 members each."""
+    """Return the export of one set, split into `count` lines of 100 members each."""
     documents = {at: json.dumps(list(range(at, at + 100))).encode() for at in range(0, 100 * count, 100)}
     parts = [Value(document, MEDIA_TYPES[SET], expiry_ms, at, True) for at, document in documents.items()]
     return b"".join(write_line(b"k", [part]) for part in parts)

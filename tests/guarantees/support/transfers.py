@@ -46,8 +46,8 @@ class TransferCluster(MembershipCluster):
         self.world.run(FORGET_AFTER_MS + 1_000)
 
     def tear(self, lost: Sequence[int] = EU, target: str = "b:y", arrives: str = "b:x") -> None:
-        """Leave half a transfer: only the members `lost` store it, its debit then reaches the others through a later
-        write of `arrives`, and those members are lost."""
+        """Leave half of a transfer behind. Only the members in `lost` commit it. A later write then copies the key
+        `arrives` to the other members, and the members in `lost` fail for good."""
         cut_off(self, lost)
         self.transfer(target)
         for number in lost:

@@ -76,7 +76,7 @@ def pair(size: int = 3, **more: Any) -> TransactionCluster:
 
 
 class Bank:
-    """Clients that transfer without a pause. One of them moves its money to a new key each time."""
+    """Clients that transfer money between accounts continuously. One client keeps renaming its account instead."""
 
     def __init__(self, cluster: TransactionCluster, nodes: list[int], seed: int) -> None:
         self._cluster = cluster
@@ -175,7 +175,7 @@ def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
     assert len(json.loads(found[b"paged"])) == 2_999
 
 
-def test_an_export_snapshot_has_the_whole_of_a_commit_that_outlasts_the_pause() -> None:
+def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_the_snapshot() -> None:
     cluster = pair()
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
@@ -204,7 +204,7 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
     assert values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
 
 
-def test_an_export_snapshot_is_refused_if_an_unpaused_member_can_reach_another() -> None:
+def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions() -> None:
     cluster = pair()
     cluster.cut(1, 3)
     cluster.delay_ms[1] = 20

@@ -102,7 +102,7 @@ def test_a_flush_does_not_half_apply_a_transaction_that_creates_a_bucket(command
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
 @pytest.mark.parametrize("rights", [("app*", "redis-*"), ("*",)])
-def test_a_flush_leaves_no_key_that_a_rename_has_moved_to_a_new_bucket(command, rights):
+def test_a_flush_also_deletes_a_key_that_is_being_renamed_from_bucket_to_bucket(command, rights):
     cluster = TransactionCluster()
     mover, flusher, names = cluster.client(1), client_with(cluster, *rights), ["app-0:k"]
     mover.call("SET", names[0], 1)
@@ -138,7 +138,7 @@ def test_a_flush_with_wildcards_keeps_the_ring_readable_for_the_previous_release
     assert not any(map(is_wildcard, cluster.nodes[2].view.bucket_epochs.buckets))
 
 
-def test_a_flush_in_multi_keeps_its_place_or_is_refused():
+def test_a_flush_is_allowed_first_or_last_in_multi_and_refused_between_writes():
     client = TransactionCluster().client(1)
     client.call("SET", "b:old", 1)
     client.send_multi([["SET", "b:x", 1], ["FLUSHDB"], ["SET", "b:y", 1]])
@@ -214,7 +214,7 @@ def test_a_flush_fails_no_write_that_is_under_way():
 
 
 @pytest.mark.extended
-def test_a_write_whose_outcome_a_flush_has_erased_does_not_keep_its_client_waiting(monkeypatch):
+def test_a_write_that_races_with_a_flush_gets_an_unknown_outcome_instead_of_hanging(monkeypatch):
     async def do_nothing(self, members):
         pass
 

@@ -99,7 +99,7 @@ def five() -> TransferCluster:
 
 
 def torn_among_five(target: str = "b") -> tuple[TransferCluster, str]:
-    """Only n1 and n3 have the credit of a transfer. Also returns its key."""
+    """Return five nodes of which only n1 and n3 hold a transfer's credit, and the key that was credited."""
     cluster = TransferCluster(5, ("",))
     return cluster, tear(cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3}))
 
@@ -311,7 +311,7 @@ def test_one_lost_disk_does_not_block_a_plan() -> None:
 
 
 @pytest.mark.slow
-def test_restored_keys_without_transaction_markers_are_assumed_to_have_had_transactions() -> None:
+def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions() -> None:
     old, cluster = TransferCluster(5, ("",)), TransferCluster(5, ("",), anti_entropy=True)
     assert old.do(1, "SET", "b:x", 70) == old.do(1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
@@ -450,7 +450,7 @@ def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> N
 
 
 @pytest.mark.slow
-def test_a_bucket_is_blocked_if_all_replicas_are_emptied_and_former_ones_keep_some_keys() -> None:
+def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replicas_hold_some_keys() -> None:
     """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
 
     class KeyByKey(TransferCluster):

@@ -1,4 +1,4 @@
-"""Giving up members never leaves half a transaction, unless the operator accepts that."""
+"""Removing lost members never leaves half a transaction, unless the operator accepts that."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_force_deletes_only_buckets_that_can_have_transactions(names: tuple[str,
 
 
 @pytest.mark.extended
-def test_a_single_write_that_depends_on_other_keys_does_not_block_force() -> None:
+def test_a_transaction_that_writes_only_one_key_does_not_block_force() -> None:
     cluster = TransferCluster()
     assert isinstance(Client(cluster, 1).multi([("GET", "c:y"), ("INCRBY", "b:x", 1)]), list)
     cluster.world.run(2_000)
@@ -90,7 +90,7 @@ def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction
 
 
 @pytest.mark.slow
-def test_force_names_a_bucket_that_loses_all_replicas_if_former_ones_may_have_some_keys() -> None:
+def test_force_is_refused_if_former_replicas_may_hold_half_of_a_transaction() -> None:
     """Former replicas drop their copies one by one after a move, so the credit could remain without the debit."""
     cluster = TransferCluster()
     set_bucket(cluster, b"b", regions="us")
@@ -149,7 +149,7 @@ def test_a_member_with_a_new_disk_counts_as_lost_until_it_has_bootstrapped() -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy, left", [(ACCEPT, [70, 100]), (Remedy(("b",)), [None, None])])
-def test_removing_a_stopped_member_is_refused_in_the_same_cases_as_force(
+def test_removing_a_stopped_region_is_refused_if_it_could_leave_half_a_transaction(
     remedy: Remedy, left: list[int | None]
 ) -> None:
     cluster, eu = TransferCluster(9, ("eu", "us", "ap")), (1, 4, 7)
@@ -276,11 +276,12 @@ def test_a_restart_of_a_remaining_member_does_not_block_force(clean: bool) -> No
     assert cluster.balances("b:x", "b:y") == [70, 130]
 
 
-# --- A member that was given up and returns withholds the buckets with transactions.
+# --- A member that returns after it was forced out does not hand over the buckets that have transactions.
 
 
 def after_force(lost: Sequence[int] = EU, **more: object) -> TransferCluster:
-    """Only the members `lost` have a transfer, a write to `locks`, and one to an always-writable bucket."""
+    """Return a cluster after the members in `lost` were forced out. Only they hold the last transfer, a write to
+    `locks` and a write to an always-writable bucket."""
     cluster = TransferCluster(anti_entropy=True, **more)
     cut_off(cluster, lost)
     cluster.transfer()

@@ -83,7 +83,7 @@ def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
     ],
     ids=lambda words: words[0],
 )
-def test_a_command_that_the_leader_does_not_run_keeps_its_pipeline_position(between):
+def test_a_pipeline_keeps_its_order_when_only_some_commands_run_at_the_leader(between):
     cluster = redis_cluster()
     cluster.client(1).call("KV.BUCKET", "always", "conflicts=lww")
     client = cluster.client(2)
@@ -258,7 +258,7 @@ def test_events_and_messages_return_from_the_leader_once_and_in_order():
     assert not cluster.counter("transactions_declined")
 
 
-def test_recovering_a_batchs_outcome_publishes_events_only_for_that_batch():
+def test_pipelined_writes_publish_their_events_once_after_an_outage():
     cluster = redis_cluster()
     cluster.client(2).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(1)

@@ -185,7 +185,7 @@ def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failur
 
 
 @pytest.mark.extended
-def test_a_replica_that_missed_a_commit_syncs_the_write_that_delivers_it() -> None:
+def test_a_replica_that_missed_a_commit_syncs_it_to_disk_when_it_catches_up() -> None:
     story = TransferScenario()
     first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
     story.cluster.kill(last)

@@ -115,7 +115,7 @@ def test_a_write_keeps_an_unseen_value_that_has_replaced_the_value_that_its_writ
         context = written.context
 
 
-def test_the_context_of_a_retry_does_not_cover_a_second_round_that_it_has_not_seen() -> None:
+def test_a_delete_with_the_context_of_a_retried_put_keeps_an_unseen_concurrent_value() -> None:
     cluster, context = _race("get")
     cluster.put(1, b"k", b"new", context, operation=7)
     again = cluster.put(1, b"k", b"new", context, operation=7, repeated=True)
@@ -124,7 +124,7 @@ def test_the_context_of_a_retry_does_not_cover_a_second_round_that_it_has_not_se
     assert cluster.values(3, b"k", r=3) == [b"slow"]
 
 
-def test_moving_a_counter_removes_second_rounds_only_of_the_strings_that_it_read() -> None:
+def test_moving_a_counter_does_not_remove_a_rewritten_string_that_it_has_not_read() -> None:
     read = client_context(Record({1: 1, 2: 1, 3: 1}, [Sibling(1, 1, 10, b"5")]), 0)
     versions = seen.decode(seen.of_string(replace(read, marks=(ObservedReset(COUNTER, 3, 1, 1, 11, 1, False),)), []))
     assert [seen.includes(versions, Sibling(actor, 2, 20, b"5")) for actor in (1, 2)] == [True, False]
@@ -137,12 +137,12 @@ def test_the_largest_context_with_siblings_fits_into_a_token() -> None:
     assert decode_context(encode_context(context)) == replace(context, shown=())
 
 
-def test_context_tokens_of_conflicts_none_keys_keep_their_format() -> None:
+def test_the_context_of_a_conflicts_none_key_has_no_list_of_siblings() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
 
-def test_the_context_of_an_element_write_lists_only_the_siblings_that_it_saw() -> None:
+def test_the_context_of_an_element_write_does_not_cover_an_unseen_second_round() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
     assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}

@@ -100,7 +100,7 @@ def test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_chan
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_context_that_stays_valid_after_a_conversion_is_caught() -> None:
+def test_the_tests_catch_a_context_that_stays_valid_after_a_conversion() -> None:
     with caught("a-context-outlives-its-register"):
         test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_changed("lww")
 
@@ -172,7 +172,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
     assert agreed_reply(cluster, "GET @") == b"8"
 
 
-def test_a_fallback_still_accepts_contexts_after_another_bucket_gets_conflicts_none() -> None:
+def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_refuse_contexts() -> None:
     cluster = tagged_cluster()
     context = context_after(cluster, "INCRBY @ 5")
     call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
@@ -302,7 +302,7 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
 
 
 @pytest.mark.sources
-def test_a_hint_that_is_merged_by_the_old_conflicts_setting_is_caught() -> None:
+def test_the_tests_catch_a_hint_that_is_merged_by_the_old_conflicts_setting() -> None:
     with caught("hints-go-by-what-the-bucket-was"):
         test_a_hint_from_before_the_conversion_drops_no_sibling(False)
 

@@ -83,14 +83,14 @@ def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
     ["SET @a x", "SET @a x EX 9; SET @ old; DEL @", fields(1), fields(300)],
     ids=["string", "after a delete", "hash", "long"],
 )
-def test_a_copy_command_loses_to_a_concurrent_put_at_another_replica(conflicts: str, creation: str) -> None:
+def test_a_concurrent_put_at_another_replica_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
     found = outcomes(with_slow_link(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
 
 
 @pytest.mark.extended
 @always_writable
-def test_a_large_copy_command_loses_to_a_put_at_another_replica(conflicts: str) -> None:
+def test_a_concurrent_put_at_another_replica_wins_over_a_large_copy_command(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     for number in range(56, 72):
@@ -103,7 +103,7 @@ def test_a_large_copy_command_loses_to_a_put_at_another_replica(conflicts: str) 
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(300)], ids=["string", "hash", "long"])
-def test_a_copy_command_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts: str, creation: str) -> None:
+def test_a_put_at_a_replica_with_a_slow_clock_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms = -3_000
     found = outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
@@ -112,7 +112,7 @@ def test_a_copy_command_loses_to_a_put_at_a_replica_with_a_slow_clock(conflicts:
 
 @pytest.mark.slow
 @always_writable
-def test_a_large_copy_command_from_a_fast_clock_loses_to_a_put(conflicts: str) -> None:
+def test_a_concurrent_put_wins_over_a_large_copy_command_at_a_node_with_a_fast_clock(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
     cluster.ports[cluster.first].skew_ms = 3_000
@@ -187,7 +187,7 @@ def test_a_copied_key_survives_the_recent_expiry_of_the_targets_old_value(
         assert [cluster.call(cluster.second, on_numbered_key(number, line)) for line in lines] == [1, b"7", ttl_s]
 
 
-def test_only_one_of_two_console_users_can_create_the_same_entry() -> None:
+def test_only_one_of_two_concurrent_console_saves_creates_a_new_string() -> None:
     cluster, saved = tagged_cluster("conflicts=lww"), dict[str, object]()
     for number, content_type in ((cluster.first, "text/csv"), (cluster.second, "text/plain")):
         ports = cluster.ports[number]
@@ -224,7 +224,7 @@ def test_a_copy_command_keeps_a_string_from_another_region_and_its_ttl() -> None
 
 
 def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]) -> list[Any]:
-    """The returned list receives the result of the edit."""
+    """Start `edit` at `node` after `delay_ms`. Returns a list that will receive its result."""
     ports, results = cluster.ports[node], list[Any]()
     session = Session(Database(cluster.nodes[node], ports, ports, lambda: 0.5))
     cluster.world.at(delay_ms, lambda: session.run(edit(session), results.append))

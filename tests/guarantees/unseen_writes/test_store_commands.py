@@ -200,7 +200,7 @@ def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     assert (store.finish(), short_members(cluster, cluster.first, 0)) == (1, "k=21")
 
 
-def test_a_store_command_that_another_coordinator_has_overtaken_is_not_acknowledged() -> None:
+def test_a_stalled_store_command_is_unknown_if_another_coordinator_has_rewritten_its_key() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
@@ -227,7 +227,7 @@ def test_many_concurrent_store_commands_on_one_key_all_finish() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("creation", ["ZADD @d 0 m", "ZADD @d 0 m; ZADD @ 1 m; EXPIRE @ 100"])
-def test_a_store_command_with_an_empty_result_keeps_the_ttl_of_the_next_value(ttl_s: int, creation: str) -> None:
+def test_an_empty_zdiffstore_does_not_remove_the_ttl_of_a_concurrent_write(ttl_s: int, creation: str) -> None:
     cluster, found = tagged_cluster(f"ttl={ttl_s}"), set()
     for number in range(16):
         cluster.call(cluster.first, on_numbered_key(number, creation))
@@ -241,7 +241,7 @@ def test_a_store_command_with_an_empty_result_keeps_the_ttl_of_the_next_value(tt
 
 
 @pytest.mark.parametrize("ttl_s", [0, 300])
-def test_a_store_command_that_finds_no_key_keeps_the_ttl_of_a_new_string(ttl_s: int) -> None:
+def test_sunionstore_on_a_missing_key_does_not_remove_the_ttl_of_a_concurrent_set(ttl_s: int) -> None:
     cluster = tagged_cluster(f"ttl={ttl_s}")
     for number in range(16):
         store, put = on_numbered_key(number, "SUNIONSTORE @ @ @d"), on_numbered_key(number, "SET @ a EX 700")
@@ -345,7 +345,7 @@ def test_a_merge_of_hyperloglogs_does_not_undo_a_delete() -> None:
 @pytest.mark.extended
 @pytest.mark.sources
 @pytest.mark.parametrize(("store", "kept"), [("ZUNIONSTORE @ 2 @ @d", "k=20 m=111 n=2"), ("ZDIFFSTORE @ 2 @ @", "")])
-def test_a_store_command_that_is_too_large_for_one_edit_restarts(
+def test_a_store_command_too_large_for_one_edit_keeps_a_concurrent_increment(
     store: str, kept: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(in_place, "ELEMENTS_MAX", 1)

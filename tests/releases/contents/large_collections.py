@@ -106,7 +106,8 @@ class PageLogs(StoredFeature):
 
 @contextmanager
 def another_coordinator(nodes: Deployment, release: Release, key: str) -> Iterator[int]:
-    """Stop the first replica of `key`, and yield the second. A node records resets only of other nodes' increments."""
+    """Stop the first replica of `key`, and yield the second as its coordinator. Reset markers are stored only when a
+    node resets another node's increments."""
     if nodes.running == [1]:
         yield 1
         return

@@ -42,7 +42,7 @@ class Table(StoredFeature):
 
 
 class RetriedUpdates(StoredFeature):
-    """Needs the `Table`."""
+    """The completion records of DynamoDB updates. `Table` must be stored first."""
 
     level = 9
 

@@ -112,7 +112,7 @@ def test_a_reboot_after_a_clean_stop_loses_nothing(tmp_path: Path, loop: asyncio
 
 
 @pytest.mark.sources
-def test_without_shared_memory_an_unclean_stop_is_treated_as_suspect(
+def test_without_shared_memory_an_unclean_stop_is_reported_as_possible_data_loss(
     tmp_path: Path, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(high_water_mark, "MEMORY", tmp_path / "absent")
@@ -305,7 +305,7 @@ def interrupted(*_arguments: object) -> None:
 
 
 @pytest.mark.extended
-def test_a_copy_is_detected_even_if_another_store_starts_while_it_is_restored(
+def test_a_restored_store_copy_is_detected_even_if_another_store_started_in_between(
     tmp_path: Path, loop: asyncio.AbstractEventLoop
 ) -> None:
     open_engine(tmp_path / "n1", loop).close()

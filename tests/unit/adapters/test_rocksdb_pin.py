@@ -14,7 +14,7 @@ from quorate.base.ports import Space
 
 
 @pytest.mark.extended
-def test_no_snapshot_is_pinned_while_earlier_ones_hold_too_much_data(tmp_path: Path) -> None:
+def test_a_new_snapshot_is_refused_while_open_snapshots_hold_too_much_memory(tmp_path: Path) -> None:
     with closing(RocksDbEngine(tmp_path, lambda callback: callback(), write_buffer_bytes=4 * MIB)) as engine:
         pins = []
         with pytest.raises(Overloaded):

@@ -220,7 +220,7 @@ def test_correct_passwords_never_slow_down_an_address() -> None:
         assert name_of(lock_table.check(f"user{number}", PASSWORD)) == f"user{number}"
 
 
-def test_a_network_prefix_counts_as_one_address_and_prefixes_use_bounded_memory() -> None:
+def test_login_failures_are_counted_per_network_prefix_in_bounded_memory() -> None:
     lock_table = LockTable()
     for number in range(FREE_FAILURES):
         assert lock_table.check("default", "guess", f"2001:db8::{number}:5000") == [WRONG]

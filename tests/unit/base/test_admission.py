@@ -87,7 +87,7 @@ def test_the_background_rate_follows_the_99th_percentile(slow: int, halves: bool
     assert (load.admission.rate_per_s < before) is halves
 
 
-def test_the_baseline_latency_is_measured_first_and_the_rate_does_not_grow_while_idle() -> None:
+def test_the_background_rate_stays_at_its_start_value_while_only_the_baseline_is_measured() -> None:
     load = Load()
     for _ in range(20):
         load.window(2.0, wanted=0)

@@ -35,7 +35,8 @@ def without(size: int, *dead: int) -> MembershipCluster:
 
 
 def follow(cluster: MembershipCluster, advice: str, kinds: str = ANY) -> None:
-    """Run the commands that `advice` names, in their order, up to the first of these `kinds`."""
+    """Run the commands that `advice` suggests, in order. Stop after the first whose name matches the pattern
+    `kinds`."""
     for command in re.findall(r"`quorate ([^`]+)`", advice):
         kind, *arguments = command.split()
         if kind == "abort":
@@ -191,7 +192,7 @@ def test_status_suggests_no_command_for_a_node_that_other_nodes_can_reach() -> N
     assert status["awaited"] is None
 
 
-def test_a_node_that_has_joined_cannot_replace_another() -> None:
+def test_an_existing_member_cannot_be_named_as_the_replacement_of_another() -> None:
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.kill(3)

@@ -13,7 +13,8 @@ from tests.unit.small_cluster import SmallCluster
 
 @pytest.fixture(scope="module")
 def status():
-    """n2 cannot read its store, n3 is of the previous release, and n4 is down."""
+    """Return the status of a cluster in which n2 cannot read its store, n3 runs the previous release, and n4 is
+    down."""
 
     def scan(*_):
         raise StorageError("bad \x1b[2J block")

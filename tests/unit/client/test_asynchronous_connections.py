@@ -170,7 +170,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
             bucket = db.bucket("b")
             (node,) = (node for node in db._calls._session.router.nodes.values() if node.address == silent.address)
             stuck = []
-            while not node.in_flight:  # Unknown nodes are tried in turn.
+            while not node.in_flight:  # Nodes without a measured latency are tried in turn.
                 stuck.append(asyncio.create_task(bucket.get("k")))
                 await admission()
             async with asyncio.timeout(10):
@@ -304,7 +304,7 @@ def test_calls_in_flight_never_exceed_the_limit(monkeypatch: pytest.MonkeyPatch)
     assert max(seen) == 20
 
 
-def test_a_call_that_cannot_use_its_in_flight_slot_passes_it_on() -> None:
+def test_queued_calls_all_fail_as_not_sent_when_their_connection_is_gone() -> None:
     async def main() -> None:
         session = Session([], None, Router(StreamNode))
         connection, _ = connection_of(session.traffic)

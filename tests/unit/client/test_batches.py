@@ -71,7 +71,7 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
     play(scenario, 1)
 
 
-def test_an_outage_ends_a_large_batch_call_after_its_first_batch(play):
+def test_an_outage_stops_a_large_delete_many_after_its_first_batch(play):
     async def scenario(bucket, cluster, _):
         cluster.nodes[0].script = lambda arguments: HANG if arguments[0] == b"KV.DEL" else None
         outcomes = await bucket.delete_many(map(str, range(1000)), timeout_ms=100)

@@ -67,7 +67,7 @@ def test_a_delayed_request_gets_its_timestamp_when_it_is_sent(repeated: bool) ->
 
 
 @pytest.mark.extended
-def test_queueing_time_does_not_count_against_the_write_of_an_update() -> None:
+def test_an_update_that_waited_in_the_queue_still_has_time_for_its_write() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
             bucket = db.bucket("b")

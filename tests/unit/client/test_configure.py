@@ -74,7 +74,7 @@ def test_configure_does_not_wait_for_the_change_of_another_call() -> None:
     assert bucket_that_shows([CHANGING]).configure(ttl=60) == CHANGING
 
 
-def test_configure_allows_its_single_attempt_more_time_than_the_node_waits() -> None:
+def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_change() -> None:
     router, attempts_ms = router_of(ring_of([1, 2, 3])), []
 
     def execute(command: Command, timeout_ms: float) -> bytes:

@@ -72,7 +72,9 @@ def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -
 
 
 @pytest.mark.sources
-def test_a_retry_to_a_distant_node_fits_in_the_time_that_its_call_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_unanswered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The silent node's answer is outstanding for much longer than the call's timeout."""
 
     async def main(cluster: FakeCluster) -> None:
@@ -110,7 +112,7 @@ def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
     return router
 
 
-def test_members_reported_by_a_distant_node_are_connected_before_calls_use_them() -> None:
+def test_members_learned_from_a_distant_node_are_suspected_until_they_answer() -> None:
     first, *others = far_router().nodes.values()
     assert not first.suspected and all(node.suspected for node in others)
     assert {node.distance_ms for node in others} == {ROUND_TRIP_MS}, "they are presumed to be as far away"
@@ -132,7 +134,7 @@ def test_two_silent_nodes_leave_enough_time_for_a_third_however_far_it_is() -> N
         assert useful == (2 if distance_ms == 300.0 else 3)
 
 
-def test_the_client_does_not_spend_calls_on_remeasuring_a_distant_node() -> None:
+def test_a_distant_node_is_not_picked_again_just_because_its_latency_estimate_is_old() -> None:
     router = router_of(ring_of([1, 2, 3]))
     far, *near = replicas = router.replicas(b"b", 0)
     far.distance_ms = ROUND_TRIP_MS

@@ -57,7 +57,7 @@ def test_the_first_seed_that_answers_supplies_the_ring() -> None:
     assert sorted(to_close) == ["10.0.0.2:7401", "10.0.0.9:7401"], "the node that told the ring is kept and used"
 
 
-def test_a_seed_with_an_unadvertised_address_is_the_gateway_until_a_member_answers() -> None:
+def test_the_client_routes_through_a_seed_outside_the_ring_until_a_member_answers() -> None:
     router: Router[Node] = Router(Node)
     seeds = ["localhost:7401", "localhost:7402"]
     _, to_close = learn(router, seeds, {"localhost:7401": ring_of([1])})
@@ -143,7 +143,7 @@ def test_the_default_n_comes_with_the_ring_and_an_invalid_n_is_ignored() -> None
         assert len(router.replicas(b"b", 0)) == n
 
 
-def test_bucket_placement_is_learned_through_an_unadvertised_address_and_kept_if_a_later_query_fails() -> None:
+def test_the_client_keeps_the_known_bucket_placement_if_a_later_query_fails() -> None:
     router: Router[Node] = Router(Node)
     ring = ring_of([1, 2, 3])
 
@@ -225,7 +225,7 @@ def test_the_ring_is_polled_at_its_interval_and_sooner_on_demand() -> None:
     assert not router.ring_wanted
 
 
-def test_housekeeping_wakes_for_the_next_probe() -> None:
+def test_the_housekeeping_loop_wakes_in_time_to_probe_a_suspected_node() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1, 2]))
     timetable = HousekeepingSchedule(0.0)

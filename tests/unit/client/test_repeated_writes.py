@@ -71,7 +71,7 @@ def test_a_refused_retry_leaves_the_outcome_of_the_first_attempt_unknown(flavour
         asyncio.run(main(cluster))
 
 
-def test_a_pickled_error_is_complete_but_cannot_retry() -> None:
+def test_a_pickled_error_keeps_its_message_but_cannot_be_retried() -> None:
     """Task queues and process pools pickle errors to pass them on."""
 
     async def main(cluster: FakeCluster) -> OutcomeUnknown:

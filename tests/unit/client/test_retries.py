@@ -203,7 +203,7 @@ def test_retry_pauses_are_bounded_and_jittered() -> None:
     assert len(set(found[6:])) > 90
 
 
-def test_only_some_of_many_nodes_are_tried_between_two_retry_pauses() -> None:
+def test_a_call_pauses_after_a_bounded_number_of_attempts_in_a_large_cluster() -> None:
     _, operation = start(read(), nodes=100)
     for _ in range(ATTEMPTS_PER_ROUND_MAX):
         node, limit_ms = next_attempt(operation)
@@ -306,7 +306,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
         assert not any(kind in MAY_BE_DONE for kind in made[:-1])
 
 
-def test_an_attempt_that_the_deadline_cuts_short_does_not_hide_the_reason() -> None:
+def test_a_call_that_times_out_reports_the_earlier_failure_instead_of_its_last_attempt() -> None:
     _, operation = start(put(), nodes=1)
     node, limit_ms = next_attempt(operation)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)

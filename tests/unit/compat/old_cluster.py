@@ -62,8 +62,8 @@ def stop_at(cluster, level):
 
 
 def with_per_key_ballot(key, stored):
-    """Rewrite a record with a per-key Paxos ballot: its proposer is an actor, and its round is above those with which a
-    group begins."""
+    """Return `stored` with a ballot in the old per-key Paxos format: the proposer is an actor id, and the round is
+    higher than the first rounds of a replica group."""
     old = decode_register(unpack(key, stored)[2])
     if not is_group_ballot(old.ballot):
         return stored

@@ -82,7 +82,7 @@ def test_an_old_context_replaces_only_what_it_covered(seen, left):
     assert values(decode_record(encode_record(after))) == sorted([b"new", *[b"right", b"middle", b"left"][:left]])
 
 
-def test_a_new_context_is_not_renumbered_by_the_conversion():
+def test_a_context_made_from_a_converted_record_round_trips_and_replaces_its_values():
     found = converted(THREE)
     assert values(put(found, decode_context(encode_context(context_of(found))))) == [b"new"]
     assert decode_context(encode_context(context_of(found))) == context_of(found)
@@ -173,7 +173,7 @@ OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'
         (write_line(b"b", [Value(b'{"a": 1}', "application/json", 0)]), True),
     ],
 )
-def test_only_an_export_that_may_be_of_format_1_gets_the_bucket_ttl_on_import(other, has_lifetimes):
+def test_import_applies_the_bucket_ttl_only_to_exports_that_record_no_expiry_times(other, has_lifetimes):
     rows = open_rows(Path("f"), io.BytesIO(OLD_LINE + other), None)
     assert rows.has_expiries() == has_lifetimes
     rows.bucket_ttl = not has_lifetimes

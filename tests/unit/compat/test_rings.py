@@ -174,7 +174,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
         ({"a": 3, "b": 1, "c": 3}, Stage.READ_NEW, [b"locks"]),
     ],
 )
-def test_a_level_1_plan_is_unsafe_only_if_reads_would_move_to_another_region(sizes, stage, misread):
+def test_the_migration_flags_a_level_1_plan_only_if_reads_would_move_to_another_region(sizes, stage, misread):
     """The first region leaves. Level 1 then reads from the next region that is large enough, while later levels read
     from the next region of any size."""
     regions = [region for region, size in sizes.items() for _ in range(size)]

@@ -1,4 +1,4 @@
-"""A fork of a session copies each attribute by name, so one that is added later could be forgotten."""
+"""A fork of a session copies each attribute by name, so this test checks that no new attribute is left out."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.sources
 
 
 @pytest.mark.parametrize(("kind", "arguments"), [(Session, 1), (Call, 1), (_LeaderCall, 4), (ClientSession, 4)])
-def test_a_forked_session_copies_all_attributes_except_the_outcome(kind, arguments):
+def test_a_forked_session_shares_all_attributes_except_its_progress_and_write_flag(kind, arguments):
     session = kind(*[MagicMock() for _ in range(arguments)])
     names = {*vars(session), *[name for one in kind.__mro__ for name in vars(one) if _is_default(one, name)]}
     for name in names - {"database"}:

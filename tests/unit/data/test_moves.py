@@ -21,7 +21,7 @@ def cluster(request: pytest.FixtureRequest) -> RedisCluster:
 
 
 def race(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[Any]:
-    """Send each command to another node."""
+    """Send the first command to node 1, the second to node 2 and so on, `gap_ms` apart. Returns the replies."""
     sessions = []
     for node, line in enumerate(lines, 1):
         sessions.append(session_of(cluster, node))

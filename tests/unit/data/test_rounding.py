@@ -19,7 +19,7 @@ def test_integers_stay_exact_after_fractions(conflicts: str, add: str, element: 
     assert cluster.call(cluster.second, f"{read} {element}") == b"%d" % (LARGE + 2)
 
 
-def test_an_increment_that_a_partial_sum_cannot_hold_exactly_is_refused() -> None:
+def test_an_increment_that_would_lose_precision_in_a_float_counter_is_refused() -> None:
     cluster = RedisCluster()
     reply = cluster.call(cluster.first, f"SET b:k 0.5; INCRBYFLOAT b:k 0.5; INCRBY b:k {LARGE + 1}")
     assert "overflow" in str(reply)

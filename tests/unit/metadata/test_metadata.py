@@ -156,7 +156,7 @@ def test_each_distinct_quorum_of_the_buckets_is_listed_once() -> None:
     }
 
 
-def test_during_a_plan_reads_use_the_former_quorums_until_they_switch_to_the_new_replicas() -> None:
+def test_reads_keep_the_old_quorums_during_a_plan_until_they_move_to_the_new_replicas() -> None:
     table, former = BucketTable(buckets={b"a": BucketSettings(n=1, ttl=9)}), BucketTable(2, BucketSettings(r=1))
     old = ClusterMetadata(joining(), table, former).read_table()
     assert (old.properties(b"a").n, old.properties(b"a").r, old.properties(b"a").ttl) == (2, 1, 9)

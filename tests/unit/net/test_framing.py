@@ -154,7 +154,7 @@ def test_a_large_frame_is_not_copied_repeatedly_while_it_arrives() -> None:
 # Age.
 
 
-def test_the_fastest_frame_has_age_zero_and_others_have_their_extra_delay() -> None:
+def test_frame_age_is_the_delay_beyond_that_of_the_fastest_frame() -> None:
     age = FrameAge()
     assert age.of(100.0, 5100.0) == 0.0
     assert age.of(200.0, 5230.0) == pytest.approx(30.0, abs=0.2)

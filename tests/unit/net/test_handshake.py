@@ -148,7 +148,7 @@ def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_t
 # Members of newer rings.
 
 
-def test_a_member_number_above_all_known_ones_is_assumed_to_come_from_a_newer_ring() -> None:
+def test_a_peer_with_a_higher_member_number_than_any_known_one_is_accepted() -> None:
     theirs = acceptor(departed=[Departed(4, member_id(4))])
     exchange(dialer(identity=make_identity(5)), theirs)
     assert theirs.peer is not None and (theirs.peer.number, theirs.peer.id) == (5, member_id(5))
@@ -163,7 +163,7 @@ def test_an_unused_member_number_below_existing_ones_is_refused_as_unknown(numbe
     assert who == "acceptor" and error.code == RefusalCode.UNKNOWN_MEMBER
 
 
-def test_a_member_number_below_the_nodes_own_but_above_all_others_is_refused_as_unknown() -> None:
+def test_an_unknown_peer_with_a_lower_member_number_than_the_acceptor_is_refused() -> None:
     others = {2: MEMBERS[2], 3: MEMBERS[3]}
     ours = dialer(expected=9, identity=make_identity(8))
     who, error, _ = refusal(ours, acceptor(identity=make_identity(9), members=others))
@@ -272,7 +272,7 @@ def test_versions_too_far_apart_are_refused() -> None:
         (CANDIDATE, (1, 10), False, True),
     ],
 )
-def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_only_missed_the_last_upgrade(
+def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_missed_one_upgrade(
     number: int, levels: tuple[int, int], admits_lower_levels: bool, admitted: bool
 ) -> None:
     """A member announces its ring's feature level as its lowest. A candidate has no ring."""
@@ -454,7 +454,7 @@ def test_a_man_in_the_middle_between_two_members_is_detected() -> None:
         theirs.receive(ours.receive(hello or b"") or b"")
 
 
-def test_a_relay_cannot_send_the_welcome_of_another_channel() -> None:
+def test_a_welcome_message_forged_for_another_channel_is_refused() -> None:
     ours, theirs = dialer(), acceptor()
     hello = theirs.receive(ours.start(b"relay") or b"")
     proof = ours.receive(hello or b"")

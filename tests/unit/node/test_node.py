@@ -344,7 +344,7 @@ def test_bucket_properties_reach_every_node_also_one_that_was_away_and_survive_r
         assert node.bucket_properties(b"b").ttl == 9
 
 
-def test_last_write_wins_keeps_one_value_and_never_undoes_a_write_that_saw_the_other() -> None:
+def test_last_write_wins_keeps_a_causally_later_write_despite_clock_skew() -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
     cluster.world.run(100)
@@ -438,7 +438,7 @@ def test_forty_writers_without_contexts_hit_the_sibling_limit_with_a_clear_error
     assert "siblings" in results[100].message
 
 
-def test_a_peer_that_is_merely_suspected_is_not_listed_as_missing() -> None:
+def test_a_suspected_peer_is_still_reported_as_connected() -> None:
     """A suspicion ends without any change of connections, so no event would announce that the peer is back."""
     cluster = SmallCluster()
     node = cluster.nodes[1]

@@ -102,7 +102,7 @@ def test_huge_pages_are_not_used_if_they_are_turned_off_or_unknown(tmp_path: Pat
 
 
 @pytest.mark.extended
-def test_huge_pages_keep_the_data_and_leave_unused_memory_alone() -> None:
+def test_enabling_huge_pages_keeps_the_data_and_does_not_allocate_unused_memory() -> None:
     program = """
 import mmap
 from quorate._platform import resident_bytes, use_huge_pages

@@ -30,5 +30,5 @@ def count_fresh_mappings(argument: str) -> int:
     return int(done.stdout)
 
 
-def test_buffers_of_tls_connections_reuse_memory() -> None:
+def test_tls_sized_buffers_need_no_new_memory_mapping_once_the_allocator_is_tuned() -> None:
     assert (count_fresh_mappings("as it is"), count_fresh_mappings("settled")) == (1, 0)

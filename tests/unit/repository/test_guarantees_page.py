@@ -37,7 +37,7 @@ def reply_of(cluster: SmallCluster, node: int, line: str) -> object:
         ("SADD b:k a", "SPOP b:k", b"a", 2),
     ],
 )
-def test_a_two_node_side_of_a_partition_needs_the_documented_number_of_replicas(
+def test_a_command_in_a_network_partition_needs_as_many_replicas_as_the_manual_says(
     before: str, line: str, reply: object, replicas_needed: int
 ) -> None:
     def on_a_side_with(count: int) -> object:

@@ -135,7 +135,7 @@ def test_the_legacy_not_contains_operator_requires_the_attribute_to_exist(table:
     assert [count("ss", "other"), count("ss", "x"), count("absent", "x")] == [1, 0, 0]
 
 
-def test_removing_a_list_element_returns_its_successor_as_the_new_value(table: TableCluster) -> None:
+def test_removing_a_list_element_returns_the_element_that_moved_into_its_place(table: TableCluster) -> None:
     reply = table.ask("UpdateItem", Key=KEY, UpdateExpression="REMOVE l[0], s", ReturnValues="UPDATED_NEW")
     assert reply["Attributes"] == item(l=[2])
 

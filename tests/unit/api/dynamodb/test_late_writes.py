@@ -118,7 +118,7 @@ def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(fil
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("write", ["put", "delete", "batch"])
 @pytest.mark.parametrize("is_retried", [True, False])
-def test_a_write_that_commits_after_reporting_failure_appears_in_a_new_stream(
+def test_a_write_that_commits_after_reporting_failure_appears_in_a_stream_enabled_meanwhile(
     filled: TableCluster, write: str, is_retried: bool
 ) -> None:
     replies = interrupt(filled, write)

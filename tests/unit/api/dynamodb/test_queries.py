@@ -40,7 +40,7 @@ INDEXES = {
 
 
 def forget_indexes(cluster: TableCluster) -> None:
-    """Leave the indexes only in the table's description, as they are after an import."""
+    """Drop the bucket's indexes but keep them in the table's description, which is the state after an import."""
     replies: list[Any] = []
     cluster.nodes[1].indexes.change(IndexChange(b"dynamodb.things", drop=["local", "global"]), replies.append)
     cluster.until(lambda: replies)
@@ -145,7 +145,7 @@ def test_an_item_whose_index_key_changes_appears_once_per_page(
 def test_items_whose_index_key_moves_backwards_during_a_page_are_never_skipped(
     cluster: TableCluster, monkeypatch: pytest.MonkeyPatch, limit: int | None, first_page: str
 ) -> None:
-    """After three items were found, the last two move to the front."""
+    """When the query has read three items, the last two get index keys that sort before those three."""
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
     for number in range(6):
         cluster.ask("PutItem", Item=item(pk="p", sk=number, g="p", r=[0, 1, 2, 9, 3, 4][number]))

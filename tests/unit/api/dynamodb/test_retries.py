@@ -111,7 +111,9 @@ def test_a_retry_is_refused_if_the_record_of_its_first_attempt_may_be_lost(monke
     assert client.count() == 7
 
 
-def test_a_retry_on_a_busy_item_runs_if_this_node_refused_all_earlier_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_is_applied_without_a_completion_record_if_this_node_refused_earlier_attempts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
     client = Client(cluster := TableCluster())
     client.ask("earlier", 1)

@@ -134,7 +134,7 @@ def test_background_maintenance_finishes_copying_a_long_stream(monkeypatch: pyte
     assert (cluster.ask("ListTables")["TableNames"], cluster.records(arn)) == ([], records)
 
 
-def test_the_stream_of_a_deleted_table_needs_the_right_to_that_table() -> None:
+def test_reading_the_stream_of_a_deleted_table_needs_the_right_to_read_that_table() -> None:
     cluster = TableCluster(1)
     arn = cluster.create(**stream())["LatestStreamArn"]
     cluster.ask("PutItem", Item=item(pk="a", v="secret"))

@@ -233,7 +233,7 @@ def test_a_force_is_previewed_and_then_committed() -> None:
     run(story)
 
 
-def test_a_force_deletes_only_the_buckets_of_its_plan() -> None:
+def test_a_force_commit_must_name_the_same_buckets_to_delete_as_its_preview() -> None:
     async def story(http: Session) -> None:
         request = {"lost": ["n2"], "delete_buckets": ["b"]}
         other = (await http.post("/v1/cluster/force", {"lost": ["n2"]})).json()

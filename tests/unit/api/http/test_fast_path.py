@@ -1,4 +1,4 @@
-"""Requests that bypass the HTTP library are framed and limited as the library's are."""
+"""Requests on the fast path, which bypasses aiohttp, get the same parsing and limits as all others."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_only_browser_requests_need_a_known_host_name(held: list[Any], host: str
     run(story)
 
 
-def test_the_nodes_own_web_page_authenticates_by_login_instead_of_a_signature(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dynamodb_requests_from_the_console_use_a_login_instead_of_a_signature(monkeypatch: pytest.MonkeyPatch) -> None:
     async def respond(call: Any, target: str, body: bytes) -> service.Reply:
         return service.Reply(200, {"user": call.session.account.name})
 

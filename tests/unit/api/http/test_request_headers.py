@@ -1,4 +1,4 @@
-"""The target and the size of a request's head, and connections whose requests bypass the library."""
+"""Checks of the request target and header size, and the idle timeout of requests that bypass aiohttp."""
 
 from __future__ import annotations
 

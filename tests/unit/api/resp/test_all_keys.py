@@ -21,7 +21,7 @@ def session_with_names() -> Session:
 
 
 def session_of_shop() -> Session:
-    """The user may write `carts` and read the default bucket, but has no right to a third bucket."""
+    """Return a session of a user who may write `carts`, read the default bucket, and access no other bucket."""
     session = Session(password="sesame")
     session.server.logins.renew({"shop": user(read=("default",), write=("carts",))})
     admin = Session(server=session.server)

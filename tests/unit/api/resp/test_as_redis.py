@@ -64,7 +64,7 @@ def test_clients_of_other_nodes_are_listed_unblocked_and_killed(cluster: RedisSe
     assert not worker.connection.open
 
 
-def test_the_wait_command_reports_what_the_quorums_guarantee() -> None:
+def test_wait_and_waitaof_report_the_replicas_that_the_write_quorum_guarantees() -> None:
     cluster = RedisServers("siblings")
     client = cluster.client(1)
     client.send("SET k 1", "WAIT 2 0", "WAITAOF 0 1 0")

@@ -101,7 +101,7 @@ def test_an_element_that_cannot_be_delivered_is_put_back(
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
-def test_returning_an_undelivered_last_element_restores_the_expiry_of_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_putting_back_the_undelivered_last_element_of_a_list_restores_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     worker, producer = worker_of(clients), clients.client(2)
     *_, expiry = producer.together(("RPUSH", KEY, "job"), ("EXPIRE", KEY, 100), ("PEXPIRETIME", KEY))
@@ -298,7 +298,7 @@ def test_commands_pipelined_after_a_blocked_pop_run_in_order() -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_half_close_drops_only_the_commands_behind_a_waiting_pop(waits: bool) -> None:
+def test_a_half_close_drops_pipelined_commands_only_if_a_pop_is_blocked_before_them(waits: bool) -> None:
     clients = Clients(3)
     worker = clients.client()
     worker.call("RPUSH", "other" if waits else KEY, "a")
@@ -310,7 +310,7 @@ def test_a_half_close_drops_only_the_commands_behind_a_waiting_pop(waits: bool) 
 
 
 def test_a_client_that_sends_too_much_behind_a_waiting_pop_is_disconnected() -> None:
-    """The node stops reading, so it could not notice a close."""
+    """With its input buffer full, the node stops reading, and could no longer notice that the client has left."""
     clients = Clients()
     worker, producer = clients.client(), clients.client()
     worker.together(("BLPOP", KEY, 0))

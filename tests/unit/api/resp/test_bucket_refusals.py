@@ -108,7 +108,7 @@ def test_a_sort_that_reads_an_always_writable_bucket_does_not_fail_the_transacti
     assert executed(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
 
 
-def test_a_sort_pattern_into_an_always_writable_bucket_fails_the_sort_or_its_whole_script():
+def test_a_sort_whose_pattern_reads_an_always_writable_bucket_is_refused():
     client = Clients().client()
     client.call("KV.BUCKET", "aw", "conflicts=siblings", "n=1", "r=1", "w=1")
     client.call("RPUSH", "ids", "aw:1")
@@ -119,7 +119,7 @@ def test_a_sort_pattern_into_an_always_writable_bucket_fails_the_sort_or_its_who
     assert client.call("LLEN", "q") == 1
 
 
-def test_one_always_writable_key_among_many_makes_a_multi_fail(client):
+def test_one_read_only_key_among_many_aborts_a_multi(client):
     client.call("KV.BUCKET", "stock", "read_only=true")
     keys = [f"carts:{number}" for number in range(1_000)]
     assert executed(client, " ".join(["DEL", *keys, "stock:k", *keys])).startswith("EXECABORT")

@@ -240,7 +240,7 @@ def test_an_unauthenticated_client_gets_little_memory() -> None:
     assert session.transport.closed
 
 
-def test_authentication_raises_the_size_limit_for_the_rest_of_the_same_packet() -> None:
+def test_a_large_command_in_the_same_packet_as_a_successful_auth_is_accepted() -> None:
     session = Session(password="secret")
     big = b"v" * (2 * limits.UNAUTHENTICATED_BYTES_MAX)
     session.receive(command("AUTH", "secret") + command("SET", "k", big) + command("GET", "k"))

@@ -30,7 +30,7 @@ def row_after(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object
     ],
     ids=" | ".join,
 )
-def test_the_first_releases_client_gets_three_element_replies(lines: tuple[str, ...]) -> None:
+def test_kv_get_sends_three_fields_per_sibling_to_the_first_releases_client(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 3
 
 
@@ -49,7 +49,7 @@ def test_the_first_releases_client_gets_three_element_replies(lines: tuple[str, 
     ],
     ids=" | ".join,
 )
-def test_newer_clients_get_four_element_replies(lines: tuple[str, ...]) -> None:
+def test_kv_get_sends_four_fields_per_sibling_to_newer_clients(lines: tuple[str, ...]) -> None:
     assert len(row_after(*lines)) == 4
 
 
@@ -65,9 +65,7 @@ def test_newer_clients_get_four_element_replies(lines: tuple[str, ...]) -> None:
         (("HELLO 3", "KV.GET k"), 4),
     ],
 )
-def test_a_node_configured_for_first_release_clients_sends_three_element_replies_except_to_newer_clients(
-    lines, elements
-) -> None:
+def test_a_node_set_up_for_the_first_release_sends_four_sibling_fields_only_to_newer_clients(lines, elements) -> None:
     assert len(row_after(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 

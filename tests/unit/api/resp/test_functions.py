@@ -89,7 +89,7 @@ def test_invalid_data_in_the_function_key_is_reported_and_can_be_flushed():
     assert client.call("FUNCTION", "LIST") == []
 
 
-def test_loading_a_library_has_a_time_limit_and_a_long_function_runs_in_steps(monkeypatch):
+def test_an_endless_library_load_times_out_but_a_long_function_call_completes(monkeypatch):
     monkeypatch.setattr(sandbox, "SCRIPT_LOAD_MS_MAX", 20)
     client = Clients().client()
     assert "too long" in answer(client, "FUNCTION", "LOAD", "#!lua name=shop\nwhile true do end")

@@ -73,7 +73,7 @@ def test_concurrent_transactions_of_several_nodes_all_take_effect() -> None:
     assert clients.client(2).call("HGET", "h", "f") == b"18"
 
 
-def test_commands_that_cannot_be_isolated_run_after_the_transaction_and_keep_their_reply_slot() -> None:
+def test_exec_keeps_the_reply_order_when_some_commands_run_after_the_transaction() -> None:
     client = Clients().client()
     batch = (("SET", "k", 1), ("PING",), ("INCR", "k"), ("SET", "l", 5), ("PUBLISH", "news", "x"), ("GET", "k"))
     assert client.together(("MULTI",), *batch, ("EXEC",), ("GET", "l"))[-2:] == [
@@ -170,7 +170,7 @@ def test_adding_and_then_removing_an_element_counts_as_a_write_for_watch(
         ("KV.PUT", "k", 1, "IF", "ABSENT"),
     ],
 )
-def test_a_node_that_is_not_ready_refuses_commands_that_depend_on_the_bucket_kind(command: tuple[Any, ...]) -> None:
+def test_a_node_that_is_not_ready_replies_unavailable_instead_of_a_bucket_kind_error(command: tuple[Any, ...]) -> None:
     clients = Clients(defaults=BucketProperties())
     assert clients.client().call(*command).startswith("ERR")
     clients.cluster.nodes[1].view.serves = False

@@ -75,7 +75,7 @@ def counted(clients: Clients, bucket: bytes = b"") -> int | None:
     return clients.cluster.call(partial(clients.cluster.nodes[1].count_keys, request))
 
 
-def test_the_key_count_is_exact_and_falls_back_to_a_listing_if_replicas_lack_writes() -> None:
+def test_dbsize_is_exact_even_if_some_replicas_have_missed_writes() -> None:
     clients = Clients(4, ALWAYS_WRITABLE)
     client, cluster = filled(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
@@ -156,7 +156,7 @@ def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.extended
 @pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
 @pytest.mark.parametrize("rights", [("*",), ("ca*", "redis-*", "small")])
-def test_a_flush_does_not_list_all_keys_of_a_large_bucket_whether_or_not_it_empties_it(defaults, rights, monkeypatch):
+def test_a_flush_lists_only_a_few_pages_of_a_large_bucket(defaults, rights, monkeypatch):
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 2)
     monkeypatch.setattr(flush, "LISTED_PAGES_MAX", 5)
     clients = Clients(3, *defaults)

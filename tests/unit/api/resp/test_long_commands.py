@@ -160,7 +160,7 @@ def test_a_script_can_search_a_list_that_takes_several_steps_to_read() -> None:
 
 
 @pytest.mark.parametrize("lifetime", [("PERSIST",), ("EXPIRE", 1_000)])
-def test_a_trim_that_keeps_few_elements_keeps_the_ttl(lifetime: tuple[object, ...]) -> None:
+def test_trimming_a_collection_to_a_few_elements_keeps_its_ttl(lifetime: tuple[object, ...]) -> None:
     client = Clients().client()
     client.call("RPUSH", "list", *range(600))
     client.call("ZADD", "ranks", *[number for number in range(600) for _ in range(2)])
@@ -249,7 +249,7 @@ def test_the_size_of_a_large_random_sample_is_computed_in_steps(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("word", ["and", "or", "elseif", "break"])
-def test_only_whole_keywords_count_as_branches_in_a_script(word: str) -> None:
+def test_the_branch_limit_of_a_script_counts_only_whole_lua_keywords(word: str) -> None:
     client = Clients().client()
     assert client.call("EVAL", "return 1 --" + f" x{word} {word}x _{word} ({word})" * 8_000, 0) == 1
     assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)

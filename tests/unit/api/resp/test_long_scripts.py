@@ -124,7 +124,7 @@ def test_a_script_with_many_undeclared_keys_needs_few_reruns(nodes: int) -> None
     assert answer(client, "MGET", "k1", "k200") == [b"1", b"200"]
 
 
-def test_a_script_with_a_few_undeclared_keys_is_rerun_only_if_the_local_copy_is_stale() -> None:
+def test_a_script_reads_current_values_of_undeclared_keys_even_if_the_local_copy_is_stale() -> None:
     clients = Clients(3)
     client, database = clients.client(), clients.servers[1].database
     clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
@@ -334,7 +334,7 @@ def short_commands_on_the_thread(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 
 
 @pytest.mark.sources
-def test_most_short_commands_of_a_long_script_need_no_switch_of_threads(short_commands_on_the_thread) -> None:
+def test_most_short_commands_of_a_long_script_run_on_the_scripts_own_thread(short_commands_on_the_thread) -> None:
     client = Clients(1).client()
     assert answer(client, "EVAL", f"for _ = 1, 1e5 do end {COUNT} return redis.call('GET', KEYS[1])", 1, "n") == b"300"
     assert 200 < sum(short_commands_on_the_thread) < 300

@@ -34,7 +34,7 @@ end
 
 
 def calls(limit: bytes | None):
-    """With a `limit`, calls that may need more steps than that go to the matcher in Lua."""
+    """Run `CALLS` in a new Lua runtime. With `limit`, a match that may need more steps uses our matcher in Lua."""
     runtime = lua51.LuaRuntime(encoding=None)
     if limit is not None:
         source = Path(scripting.__file__).with_name("patterns.lua").read_bytes()

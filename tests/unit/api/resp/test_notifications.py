@@ -107,7 +107,7 @@ def test_a_large_hash_publishes_an_event_for_each_expired_field() -> None:
 
 @pytest.mark.extended
 @BOTH_KINDS
-def test_expiry_events_survive_a_failure_and_a_restart_and_moved_keys_publish_none(conflicts: Any) -> None:
+def test_expiry_events_survive_a_node_failure_and_rebalancing_publishes_none(conflicts: Any) -> None:
     cluster = RedisServers(conflicts, anti_entropy=True)
     listener, writer = subscriber(cluster), cluster.client(1)
     for number in range(30):

@@ -36,9 +36,7 @@ def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCl
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS, MOVE])
 @pytest.mark.parametrize("done", [False, True])
-def test_an_undelivered_element_is_delivered_once_even_after_commit_records_expire_and_the_ring_changes(
-    pop: tuple[Any, ...], done: bool
-) -> None:
+def test_an_element_popped_during_a_long_outage_is_delivered_exactly_once(pop: tuple[Any, ...], done: bool) -> None:
     cluster, worker, outage = begin(pop, done)
     other = cluster.client(2)
     worker.hang_up()
@@ -221,7 +219,7 @@ def test_transactions_without_pops_wait_only_for_their_time_limit(done: bool, ou
     assert worker.call("MGET", "b:one", "b:two") == [b"1" if done or outage_ms < limits.ISOLATED_MS_MAX else None] * 2
 
 
-def test_a_transaction_that_was_not_applied_still_detects_a_change_of_its_watched_key() -> None:
+def test_a_transaction_retried_after_an_outage_still_detects_a_change_of_its_watched_key() -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")

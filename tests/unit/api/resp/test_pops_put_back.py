@@ -106,7 +106,7 @@ def without_a_replica() -> tuple[RedisCluster, int]:
 @pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
 @pytest.mark.parametrize("setting", [outside_its_region, without_a_replica])
 @pytest.mark.parametrize("lost", [FarWrite, WriteReply])
-def test_a_node_that_cannot_store_the_key_retries_the_put_back_with_the_same_versions(
+def test_a_non_replica_that_retries_putting_an_element_back_does_not_undo_a_later_removal(
     add, member, take, size, setting, lost
 ) -> None:
     cluster, node = setting()
@@ -136,7 +136,7 @@ def test_a_node_that_cannot_store_the_key_retries_the_put_back_with_the_same_ver
         ("ZADD @ 7 new", "TTL @", -1),
     ],
 )
-def test_a_write_survives_if_it_comes_between_a_pop_and_the_return_of_the_undelivered_element(
+def test_putting_back_an_undelivered_element_keeps_a_write_made_since_the_pop(
     origin: str, meanwhile: str, read: str, wanted: Any
 ) -> None:
     cluster = tagged_cluster("strict=true")
@@ -167,9 +167,7 @@ def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("origin", ["second", "fallback"])
 @pytest.mark.parametrize("meanwhile", ["PING", "ZADD @ 3 new"])
-def test_putting_an_element_back_late_does_not_revive_members_that_the_bucket_ttl_expired(
-    origin: str, meanwhile: str
-) -> None:
+def test_putting_an_element_back_late_does_not_revive_expired_members(origin: str, meanwhile: str) -> None:
     cluster = tagged_cluster("strict=true ttl=10")
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job 2 expired; wait 10; PING"))
@@ -224,7 +222,7 @@ def test_an_undelivered_element_is_not_put_back_into_a_deleted_bucket(properties
     assert size_after(cluster, client, "EXISTS @") == (not is_deleted)
 
 
-def test_a_tombstone_is_not_collected_while_a_node_still_retries_putting_the_deleted_element_back() -> None:
+def test_a_deleted_element_does_not_return_while_a_node_keeps_retrying_to_put_it_back() -> None:
     options = NodeOptions(grace_ms=1_000, collect_quiet_ms=1_000, sweep_interval_ms=2_000)
     cluster = RedisCluster(anti_entropy=False, options=options)
     (first, _, _), (node,) = cluster.preference_list(b"{k}")

@@ -104,7 +104,7 @@ def test_listings_show_only_the_buckets_that_a_user_may_read() -> None:
 
 
 def test_a_scan_cursor_works_only_for_the_user_who_got_it() -> None:
-    """A cursor lies between two keys, whose names another user could find out by adding keys."""
+    """A cursor marks a position between two keys. Another user could guess their names by adding keys around it."""
     hr = session_of()
     hr.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     shop = Session(server=hr.server)
@@ -188,7 +188,7 @@ def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None
     assert session.error("GET", "carts:x").startswith("NOAUTH")
 
 
-def test_a_forbidden_set_command_does_not_replace_the_queued_set_command_of_another_user() -> None:
+def test_a_forbidden_set_is_not_coalesced_with_another_users_queued_set() -> None:
     session = session_of()
     session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
     session.store.mode = "held"

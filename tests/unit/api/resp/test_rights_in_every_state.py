@@ -56,7 +56,8 @@ def after(*before: Words) -> Callable[[Session, Words], Any]:
 
 
 def at_exec(session: Session, words: Words) -> Any:
-    """The rights are revoked while the command is queued."""
+    """Queue the command in MULTI, revoke the user's rights, and return its reply from EXEC. None if it was not
+    queued."""
     properties = session.store.bucket_properties
     session.store.bucket_properties = lambda bucket, after=False: SERIALISED  # type: ignore[method-assign]
     queued = send(session, AS_ANNA, ("MULTI",), words)[-1]  # An always-writable bucket would refuse some here.
@@ -239,7 +240,7 @@ def test_flushall_stops_deleting_when_the_right_is_revoked() -> None:
     assert send(session, ("GET", "carts:a"))[-1] == b"1"
 
 
-def test_a_flood_of_different_refusals_does_not_hide_a_clients_address_in_the_audit_log(
+def test_every_audit_line_in_a_flood_of_refusals_names_the_user_and_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING, "quorate.audit")

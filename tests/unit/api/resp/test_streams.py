@@ -33,7 +33,7 @@ def waiting(client: Client, *command: Any) -> Client:
 
 
 def with_group(client: Client) -> Client:
-    """The stream has the entries 1 and 3. Of the group's three pending entries, one was deleted."""
+    """Create a stream with the entries 1 and 3, and a group for which those and the deleted entry 2 are pending."""
     add(client, 1, 2, 3)
     client.together(
         ("XGROUP", "CREATE", KEY, b"g\xff", 0),

@@ -115,7 +115,7 @@ def test_increments_and_hset_give_the_same_reply_on_the_fast_path_and_the_genera
 
 
 @pytest.mark.parametrize("arguments", [["INCR", "k"], ["HSET", "k", "f", "v"], ["SET", "k", "v"]])
-def test_a_fast_path_write_is_retried_while_its_collection_is_being_prepared_but_not_after_an_unknown_outcome(
+def test_a_write_is_retried_while_its_collection_is_busy_but_not_after_an_unknown_outcome(
     arguments: list[str],
 ) -> None:
     session = Session()

@@ -111,9 +111,7 @@ def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
 
 
 @pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
-def test_a_push_sends_no_wakeup_message_if_the_key_has_no_waiters_or_the_feature_level_is_too_old(
-    level: int, key: str
-) -> None:
+def test_a_push_sends_no_wakeup_without_waiters_or_at_an_old_feature_level(level: int, key: str) -> None:
     cluster = TransactionCluster(level=level)
     cluster.client(1).send(("BLPOP", key, 0))
     cluster.world.run(SOON_MS)
@@ -139,7 +137,7 @@ def test_blocked_clients_cost_little_however_many_there_are() -> None:
     assert gets["ok"] - before <= 3
 
 
-def test_a_blocked_client_survives_the_loss_of_the_replica_that_holds_its_watch() -> None:
+def test_a_blocked_pop_is_still_served_after_the_replica_that_it_watches_dies() -> None:
     clients = Clients(4)
     coordinator = clients.cluster.nodes[1].coordinator
     replica = coordinator.place(coordinator.view.bucket(b"default"), b"default", b"jobs")[1].read_replicas[0]

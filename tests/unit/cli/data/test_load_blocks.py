@@ -81,7 +81,7 @@ def test_a_bulk_load_overwrites_a_key_that_was_put_before() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("obstacle", ["killed", "silent", "regions", "bad row"])
-def test_a_bulk_load_falls_back_to_puts_unless_all_replicas_get_their_block(obstacle: str) -> None:
+def test_a_bulk_load_falls_back_to_puts_if_a_block_cannot_reach_every_replica(obstacle: str) -> None:
     regions = ("eu", "us") if obstacle == "regions" else ("",)
     cluster = MembershipCluster(3 * len(regions), regions=regions)
     load = Load(cluster)

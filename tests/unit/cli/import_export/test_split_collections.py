@@ -38,7 +38,7 @@ def limit_values(cluster):
 
 
 class Calls:
-    """Sends an import's commands to a simulated node. The reply to the `lost`-th part does not arrive."""
+    """Sends an import's commands to a simulated node, and drops the reply to KV.PUTPART number `lost`."""
 
     def __init__(self, cluster, lost):
         self._cluster, self._lost = cluster, lost

@@ -87,7 +87,7 @@ def test_rows_that_are_not_items_are_rejected_one_by_one(target):
         ),
     ],
 )
-def test_a_file_whose_rows_would_be_invisible_in_the_table_is_refused(target, table, body, key_field, cause):
+def test_importing_a_file_that_holds_no_table_items_into_a_table_is_refused(target, table, body, key_field, cause):
     with pytest.raises(CallerError, match=cause):
         added(target(table), "f", body, key_field)
 

@@ -96,7 +96,7 @@ def test_an_export_without_a_majority_suggests_the_option_that_helps(monkeypatch
         scene.export()
 
 
-def test_a_busy_node_is_asked_again_for_the_same_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_keeps_its_snapshot_when_a_node_is_briefly_overloaded(monkeypatch: pytest.MonkeyPatch) -> None:
     scene, actions = SimulatedAccess(monkeypatch), list[str]()
 
     def meanwhile(words: tuple[Any, ...]) -> None:

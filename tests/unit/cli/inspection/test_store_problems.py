@@ -26,7 +26,7 @@ def lines(report):
         {"anti_entropy": {"all_compared_within_s": 7_200}},
     ],
 )
-def test_a_problem_of_the_store_gets_one_line_that_names_the_node(problem):
+def test_status_prints_one_line_with_the_nodes_name_for_each_storage_problem(problem):
     assert lines(HEALTHY) == []
     (line,) = lines(HEALTHY | problem)
     assert "n1" in line

@@ -164,7 +164,7 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     assert "planning again" in capfd.readouterr().err
 
 
-def test_a_competing_change_is_reported_as_the_cause_even_if_the_node_sees_it_late(cluster: ScriptedCluster) -> None:
+def test_a_join_waits_for_a_competing_change_that_its_node_sees_late_and_replans(cluster: ScriptedCluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
     cluster.after_commit = [in_progress(4, "p3"), steady(6)]
     cluster.transfers = [steady(1), steady(1), in_progress(2, "other"), in_progress(2, "other"), steady(3)]
@@ -389,7 +389,9 @@ def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
     assert "plan p1 is in progress: writes go to the old and new replicas" in out
 
 
-def test_the_given_node_is_polled_between_attempts_at_unreachable_members(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cli_retries_the_given_address_between_attempts_at_unreachable_members(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Behind port forwarding, each unreachable member may cost seconds."""
     tried: list[str] = []
 

@@ -18,7 +18,7 @@ def test_progress_is_shown_in_figures_and_words() -> None:
     assert progress.update(in_progress(3, "p", "read new"), 2.0)[0] == 1.0
 
 
-def test_progress_is_estimated_without_time_reports_and_still_counts_finished_members() -> None:
+def test_the_progress_estimate_counts_finished_members_and_needs_no_reported_times() -> None:
     def two(left: int, other_left: int) -> dict[str, Any]:
         document = in_progress(2, "p", left=left)
         fields = {"filled": other_left == 0, "partitions": 100 if other_left else 0, "partitions_left": other_left}

@@ -34,7 +34,7 @@ def made() -> Iterator[list[WorkerHost]]:
 
 
 def listens() -> dict[str, str]:
-    """Return ports whose successors are most likely free as well."""
+    """Return the three listen addresses, each followed by ports that are probably free for further workers."""
     ports = free_ports(30)
     return {"client_listen": f"127.0.0.1:{ports[0]}", "http_listen": f"127.0.0.1:{ports[10]}",
             "peer_listen": f"127.0.0.1:{ports[20]}"}  # fmt: skip
@@ -175,7 +175,9 @@ def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made:
     assert options(host_in(tmp_path, made, **flags), 2)["--cluster"] == str(sibling)
 
 
-def test_an_unknown_worker_does_not_create_its_own_cluster(tmp_path: Path, made: list[WorkerHost]) -> None:
+def test_a_worker_that_is_not_a_member_yet_refuses_to_start_without_the_join_option(
+    tmp_path: Path, made: list[WorkerHost]
+) -> None:
     flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, **listens()}
     host_in(tmp_path, made, **flags)
     waiting = DataDirectory.open(tmp_path / "n4.1")

@@ -52,7 +52,7 @@ def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **s
 @pytest.mark.slow
 @pytest.mark.parametrize("traces", [{b"us": WRITTEN}, {b"eu": ANY}])
 @pytest.mark.parametrize("copied", [False, True])
-def test_a_backup_of_one_region_is_reported_as_lacking_writes_that_another_region_decides(
+def test_restoring_a_regional_backup_is_refused_if_it_may_lack_writes_of_another_region(
     traces: dict[bytes, int], copied: bool
 ) -> None:
     check({"eu", "us"}, traces, copied)
@@ -61,7 +61,7 @@ def test_a_backup_of_one_region_is_reported_as_lacking_writes_that_another_regio
 
 
 @pytest.mark.extended
-def test_a_merging_restore_refuses_to_load_only_some_of_the_buckets_that_may_share_transactions() -> None:
+def test_a_merging_restore_refuses_to_load_only_one_of_two_buckets_that_share_transactions() -> None:
     check({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
     with pytest.raises(CallerError, match="bucket 'us', which this command does not load"):
         check({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])

@@ -181,7 +181,7 @@ def test_a_silent_peer_is_soon_suspected_and_avoided_and_is_used_again_when_it_a
     assert cluster.values(victim, b"k", r=1) == [b"v2"], "and what it missed came to it"
 
 
-def test_one_unanswered_request_counts_once_and_does_not_implicate_peers_asked_later() -> None:
+def test_a_single_unanswered_read_makes_no_peer_suspected() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(b"k")
     coordinator = write_replicas[0]

@@ -241,7 +241,7 @@ def test_conflicting_states_of_the_same_version_are_resolved_identically_everywh
     assert node(1, PAIR).receive(GossipStates(RING, [encode_state(said(1, 1_000, software="0.1.1"))], [])).refuted
 
 
-def test_gossip_that_claims_the_highest_possible_generation_for_this_node_is_ignored() -> None:
+def test_a_node_ignores_gossip_about_itself_with_the_highest_possible_generation() -> None:
     gossip = node(1, PAIR)
     heard = gossip.receive(GossipStates(RING, [encode_state(said(1, GENERATION_MAX, SEQUENCE_MAX))], []))
     assert not heard.refuted and gossip.own.generation == 1_000

@@ -133,7 +133,7 @@ def test_the_size_of_a_batch_is_bounded() -> None:
     assert (kinds(cluster)[ReadBatch], kinds(cluster)[Read]) == (2, 1)
 
 
-def test_only_a_key_that_the_coordinator_has_missed_is_read_outside_the_batch() -> None:
+def test_a_batched_get_returns_the_newest_value_of_a_key_that_its_coordinator_missed() -> None:
     cluster = cluster_with_keys()
     transmit = cluster.transmit
 
@@ -335,7 +335,7 @@ def test_a_conflict_reply_reaches_the_right_put_at_any_position_in_a_batch(late_
     assert values(run(cluster, gets(keys))) == [[b"new" + key] for key in keys]
 
 
-def test_gets_join_the_batch_of_a_distant_peer_only_if_they_have_no_nearer_replica() -> None:
+def test_batched_gets_go_to_a_distant_replica_only_if_no_nearer_one_exists() -> None:
     cluster, keys = nine_nodes()
     distant = {2, 3, 4, 5}
     cluster.nodes[1].peers.detector.farther = dict.fromkeys(distant, 1)

@@ -144,7 +144,7 @@ def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_retry(confli
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_a_first_attempt_that_is_marked_as_a_retry_succeeds_on_a_busy_key(conflicts: str) -> None:
+def test_a_retry_whose_first_attempt_never_arrived_succeeds_on_a_busy_key(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts)
     first, second, _ = cluster.replicas
     cluster.overwrite(150)
@@ -372,7 +372,7 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
-def test_the_importer_of_the_second_release_can_still_replace_an_old_key(conflicts: str) -> None:
+def test_a_put_from_the_second_releases_importer_replaces_a_key_with_a_long_history(conflicts: str) -> None:
     cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
     cluster.overwrite(REGISTER_OPERATIONS_MAX + 1)
     cluster.stop(1, 2, 3)
@@ -421,7 +421,8 @@ def test_a_retry_in_a_lagging_region_does_not_undo_a_later_write(conflicts: str,
 
 
 def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> OutcomeCluster:
-    """A node with a fast clock has died with the first attempt at a put. The retry was done, and then replaced."""
+    """Return a cluster in which a node with a fast clock has returned with the first attempt of a put. While it was
+    down, the put was retried and then replaced."""
     cluster = OutcomeCluster(3, conflicts, **more)
     fast, second, third = cluster.replicas
     cluster.ports[fast].skew_ms = 30_000
@@ -454,7 +455,7 @@ def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
     assert cluster.values(1, KEY) == [(later or b"") + b"!"]
 
 
-def test_a_delayed_first_attempt_of_a_put_is_collected_with_the_tombstone_that_replaced_it() -> None:
+def test_tombstone_collection_also_removes_a_delayed_first_attempt_of_the_deleted_put() -> None:
     cluster = with_late_attempt("lww", None, options=OPTIONS)
     cluster.wait(GRACE_HOURS + 1)
     collect(cluster)
@@ -463,7 +464,7 @@ def test_a_delayed_first_attempt_of_a_put_is_collected_with_the_tombstone_that_r
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("write", ["INCR b:k", "SADD b:k a", "HSET b:k a 1"])
-def test_a_write_that_only_its_dead_coordinator_holds_is_unknown_and_counts_once(write: str) -> None:
+def test_a_write_whose_coordinator_dies_before_replicating_is_unknown_and_applied_once(write: str) -> None:
     """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
     cluster = OutcomeCluster(3, "siblings")
     first, second, third = cluster.replicas

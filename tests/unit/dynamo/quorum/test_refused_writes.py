@@ -47,7 +47,9 @@ def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, miss
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS)
-def test_a_lagging_coordinator_gives_a_sequential_client_the_right_error(before: str, missed: str, line: str) -> None:
+def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes_invalid(
+    before: str, missed: str, line: str
+) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, f"{before}; wait 50; PING")
     cluster.delay_ms[cluster.first] = 8
@@ -92,7 +94,7 @@ def test_the_tests_catch_a_second_write_round_that_returns_the_reply_of_the_firs
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 
 
-def test_a_write_that_loses_to_another_type_does_not_renew_the_bucket_ttl() -> None:
+def test_a_write_of_the_wrong_type_does_not_renew_the_bucket_ttl() -> None:
     cluster = RedisCluster("strict=true", "ttl=100")
     cluster.call(cluster.first, "SADD b:k a; wait 50; PING")
     cluster.muted.add(cluster.first)
@@ -105,7 +107,7 @@ def test_a_write_that_loses_to_another_type_does_not_renew_the_bucket_ttl() -> N
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["INCR b:k", "HINCRBY b:k a 1", "HSET b:k a 1", "SADD b:k a", "ZINCRBY b:k 1 a"])
 @pytest.mark.parametrize("a_node_is_down", [False, True])
-def test_a_coordinator_that_keeps_writing_a_key_skips_the_read(line: str, a_node_is_down: bool) -> None:
+def test_repeated_writes_of_a_key_at_one_coordinator_need_no_read_from_peers(line: str, a_node_is_down: bool) -> None:
     cluster = RedisCluster()
     if a_node_is_down:
         cluster.kill(cluster.second)

@@ -318,7 +318,7 @@ def test_requests_that_one_replica_sheds_go_to_the_next_only_within_the_retry_bu
     assert node.load.in_flight_bytes == node.load.in_flight == 0
 
 
-def test_a_put_is_forwarded_to_suspected_replicas_only_if_it_is_strict() -> None:
+def test_a_sloppy_put_bypasses_suspected_replicas_and_a_strict_put_fails_without_them() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     outsider = fallbacks[0]

@@ -35,7 +35,7 @@ BODY = encode_record(record_of(b"v"))
 
 
 def joining(**more: Any) -> MembershipCluster:
-    """Node 3 is about to replace node 2, which holds all `KEYS`."""
+    """Return a cluster whose plan has just begun to replace node 2, which holds all `KEYS`, with node 3."""
     cluster = MembershipCluster(2, partitions=2, defaults=BucketProperties(n=2, r=1, w=2), **more)
     for key in KEYS:
         for number in (1, 2):
@@ -92,7 +92,7 @@ def test_a_new_region_is_filled_with_blocks_of_records() -> None:
 
 
 @pytest.mark.extended
-def test_an_empty_disk_is_refilled_in_blocks_without_waiting_for_writes_to_settle() -> None:
+def test_an_empty_disk_is_refilled_in_blocks_without_the_usual_repair_delay() -> None:
     cluster = SmallCluster(partitions=FILL_SETTLE_PARTITIONS_MIN, anti_entropy=True)
     for key in KEYS:
         for number in (1, 2):

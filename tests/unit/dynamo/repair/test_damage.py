@@ -13,7 +13,7 @@ KEY = b"k"
 
 
 def damaged_at_3(holders: tuple[int, ...]) -> SmallCluster:
-    """Node 3 has detected that its copy is damaged. `holders` have an intact one."""
+    """Return a cluster in which node 3 has found its copy damaged, and the nodes in `holders` have an intact copy."""
     cluster = SmallCluster()
     for number in (*holders, 3):
         plant(cluster, number, KEY, record_of(b"v"))
@@ -37,7 +37,7 @@ def bytes_at_3(cluster: SmallCluster) -> bytes | None:
     return cluster.engines[3].data.get((Space.DATA, stored_key(cluster, KEY)))
 
 
-def test_a_damaged_record_is_removed_only_after_no_other_replica_turns_out_to_have_a_copy() -> None:
+def test_a_damaged_record_is_removed_only_after_all_other_replicas_are_found_to_lack_it() -> None:
     cluster = damaged_at_3(holders=())
     exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 2 may have it"

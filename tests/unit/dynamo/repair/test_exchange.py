@@ -186,7 +186,7 @@ def test_a_damaged_record_is_reported_and_repaired_within_one_exchange() -> None
     assert cluster.counter("records_damaged") >= 1
 
 
-def test_a_damaged_record_that_the_answering_side_comes_across_is_repaired_as_well() -> None:
+def test_an_exchange_also_repairs_a_damaged_record_on_the_responding_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(30):
         for number in (1, 2):

@@ -315,7 +315,7 @@ def test_an_exchange_does_not_send_a_key_that_the_peer_requests_but_was_never_of
     assert 0 < len(listed) < len(places)
 
 
-def test_records_that_the_peer_already_had_are_not_sent_back() -> None:
+def test_a_record_received_in_an_exchange_is_not_sent_back_to_the_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"old"))
     plant(cluster, 2, b"k", record_of(b"new", counter=2))

@@ -72,7 +72,7 @@ def test_explicit_defaults_do_not_change_with_the_cluster() -> None:
     assert table_with(wanted).properties(b"any") == wanted
 
 
-def test_a_bucket_can_have_conflicts_none_although_the_default_is_w_each() -> None:
+def test_a_conflicts_none_bucket_does_not_inherit_a_default_of_w_each() -> None:
     for steps in ((DEFAULTS, b"locks"), (b"locks", DEFAULTS)):
         table = BucketTable()
         for bucket in steps:

@@ -214,7 +214,7 @@ def test_a_bootstrap_waits_for_a_briefly_lost_connection() -> None:
 
 
 def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
-    """A plain SET overwrites what its coordinator has seen, which here is nothing."""
+    """A plain SET replaces only the values that its coordinator has, and an empty node has none."""
     cluster = cluster_with_data()
     restart_with_empty_disk(cluster, 3)
     for key in KEYS:
@@ -419,7 +419,7 @@ def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("was_held_back", [False, True])
-def test_a_node_that_begins_bootstrap_late_does_not_wait_for_the_next_round(was_held_back: bool) -> None:
+def test_a_bootstrap_that_begins_between_anti_entropy_rounds_starts_immediately(was_held_back: bool) -> None:
     cluster = cluster_with_data()
     cluster.world.run(30_000)
     bootstrap, counters = cluster.nodes[1].bootstrap, cluster.nodes[1].ports.counters

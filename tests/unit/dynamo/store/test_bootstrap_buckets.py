@@ -82,7 +82,7 @@ def test_a_bootstrap_also_fills_buckets_that_the_new_disk_does_not_know_yet() ->
 
 
 @pytest.mark.extended
-def test_a_partition_that_has_no_other_replica_any_more_ends_the_bootstrap() -> None:
+def test_a_bootstrap_finishes_after_lowering_n_makes_some_of_its_partitions_unneeded() -> None:
     """The partition was held only for a bucket with a larger n. Once that n is lowered, no peer compares it."""
     cluster = cluster_with_data(size=5)
     set_bucket(cluster, b"wide", n="5", r="2", w="2")

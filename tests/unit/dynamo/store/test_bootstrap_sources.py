@@ -142,7 +142,8 @@ def test_single_partitions_can_be_bootstrapped_again() -> None:
 
 
 def after_a_power_cut(durability: str = "os") -> SmallCluster:
-    """n1 and n2 have acknowledged a write that n3 missed, and n1's machine went down before it was synced there."""
+    """Return a cluster in which n1 and n2 acknowledged a write that n3 missed, and n1 then lost it in a power
+    failure."""
     cluster = SmallCluster(defaults=BucketProperties(durability=durability), anti_entropy=True)  # type: ignore[arg-type]
     cluster.cut(1, 3)
     cluster.cut(2, 3)
@@ -173,7 +174,7 @@ def test_keys_that_a_power_loss_may_have_dropped_are_not_reported_as_absent() ->
 
 
 def test_a_store_that_may_have_lost_writes_does_not_wait_for_peers_that_are_down() -> None:
-    """Such a store lacks only a few seconds of writes."""
+    """A power failure loses only a few seconds of writes."""
     cluster = after_a_power_cut()
     cluster.kill(2)
     cluster.join(1)

@@ -156,7 +156,7 @@ def test_trees_are_ready_immediately_after_a_restart(bench: TreeFixture, clean: 
         assert bench.exact()
 
 
-def test_a_record_that_replaced_a_damaged_one_is_hashed_into_the_tree_once_after_a_crash(bench: TreeFixture) -> None:
+def test_the_hash_tree_is_exact_after_a_crash_that_follows_overwriting_a_damaged_record(bench: TreeFixture) -> None:
     bench.restart()
     bench.damage(KEYS[2])
     bench.write(KEYS[2], b"second")
@@ -323,7 +323,7 @@ def test_a_damaged_record_that_becomes_readable_is_included_in_the_tree_again(be
     assert bench.trees.report()["damaged_records"] == 0
 
 
-def test_a_cached_damaged_record_is_ignored_once_the_scan_has_seen_it(
+def test_a_tree_scan_evicts_a_damaged_record_from_the_cache(
     bench: TreeFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cached = TreeFixture.__new__(TreeFixture)
@@ -382,7 +382,7 @@ def test_a_bucket_with_another_replica_count_has_its_own_hash_trees() -> None:
         assert mismatched_trees(node, digests_in(cluster.engines[number])) == []
 
 
-def test_only_a_new_n_for_a_nonempty_bucket_needs_a_tree_scan(bench: TreeFixture) -> None:
+def test_hash_trees_stay_ready_after_changing_w_or_the_n_of_an_empty_bucket(bench: TreeFixture) -> None:
     cluster = SmallCluster(3, PARTITIONS)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "2", "w": "1"}, reply))
     cluster.world.run(2)

@@ -74,7 +74,7 @@ def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
     assert node.news_for(two.id) is None
 
 
-def test_a_known_ring_that_is_not_durable_yet_is_awaited() -> None:
+def test_learning_a_ring_twice_waits_until_it_is_durable_and_writes_it_once() -> None:
     one, two = ring(1), ring(2)
     node = chain(2, one)
     first, again = node.learn(two), node.learn(two)
@@ -119,7 +119,7 @@ def test_a_voter_votes_only_on_the_successor_of_its_newest_ring() -> None:
     refusal(chain(4, two).on_prepare(1, rc.Prepare(two.id, Ballot(9, 1))), Reason.ABSTAINS)
 
 
-def test_a_voter_that_is_behind_catches_up_and_votes_in_one_write() -> None:
+def test_a_lagging_voter_stores_the_newer_ring_and_its_promise_in_one_disk_write() -> None:
     one, five = ring(1), ring(5, (2, 3, 4))
     voter = chain(2, one)
     vote(voter, one, Ballot(1, 1), ring(2))
@@ -190,7 +190,7 @@ def test_a_proposer_adopts_the_highest_vote_among_the_promises() -> None:
     ]
 
 
-def test_a_vote_counts_once_per_voter_of_the_base_ring_and_only_for_its_attempt() -> None:
+def test_a_proposer_ignores_duplicate_votes_and_those_of_non_voters_or_other_ballots() -> None:
     proposer = attempt()
     base, ballot = proposer.base.id, proposer.ballot
     useless: list[tuple[int, rc.Reply]] = [
@@ -315,7 +315,7 @@ def test_proposal_retries_back_off_randomly_and_are_bounded() -> None:
 # --- Adopting ------------------------------------------------------------------------------------------------------
 
 
-def test_a_ring_of_another_cluster_is_refused_by_name() -> None:
+def test_a_ring_of_another_cluster_is_refused_with_that_clusters_id() -> None:
     node = chain(1, ring(1))
     with pytest.raises(PeerError, match="ddddd"):
         node.learn(msgspec.structs.replace(ring(9), cluster_id="d" * 32))
@@ -354,7 +354,7 @@ def test_a_forced_ring_outranks_others_and_is_served_once_it_is_durable() -> Non
             node.force(wrong)
 
 
-def test_a_request_on_an_older_ring_learns_of_a_forced_one_only_once_it_is_durable() -> None:
+def test_a_voter_reveals_a_forced_ring_to_a_proposer_only_once_it_is_durable() -> None:
     four, forced = ring(4), ring(5, forced=1)
     node = chain(1, four)
     node.force(forced)

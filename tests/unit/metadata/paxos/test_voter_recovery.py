@@ -23,7 +23,7 @@ def recover_voter(wiped: RingChain, others: list[RingChain], nonce: int = 1) -> 
     return recovery
 
 
-def test_a_wiped_voter_abstains_on_the_ring_it_knows_and_votes_on_the_next() -> None:
+def test_a_wiped_voter_abstains_for_the_current_ring_version_and_votes_for_the_next() -> None:
     one, two = ring(1), ring(2)
     wiped = chain(1, one, Memory.LOST)
     refusal(wiped.on_prepare(2, rc.Prepare(one.id, Ballot(1, 2))), Reason.ABSTAINS)
@@ -113,7 +113,7 @@ def test_a_cluster_counts_as_new_only_once_all_others_report_no_stored_votes() -
     assert (found.memory, found.answer_count) == (Memory.FOUNDING, 2)
 
 
-def test_a_wiped_voter_votes_immediately_if_all_others_remember_and_no_vote_is_in_progress() -> None:
+def test_a_wiped_voter_votes_at_once_if_the_others_are_intact_and_no_vote_is_in_progress() -> None:
     """Otherwise it would have no vote until the next ring, and one more lost disk would cost the majority."""
     one, two = ring(1), ring(2)
     chains = {number: chain(number, one) for number in (2, 3)}
@@ -144,7 +144,7 @@ def test_an_abstaining_voter_keeps_asking_until_no_vote_is_in_progress() -> None
 
 
 def test_a_non_voting_member_recovers_as_well() -> None:
-    """A joining node that lost its disk during its plan is no voter, but still asks all voters."""
+    """A joining node that lost its disk during its plan does not vote, but still asks all voters."""
     one = ring(1)
     wiped = chain(9, one, Memory.LOST)
     chains = [chain(number, one) for number in (1, 2, 3)]
@@ -173,7 +173,7 @@ def test_a_voter_in_a_new_cluster_remembers_what_it_accepted() -> None:
     assert recovery.memory is None
 
 
-def test_a_vote_lost_with_a_disk_does_not_count_together_with_a_second_vote() -> None:
+def test_a_wiped_voters_late_vote_cannot_help_decide_a_second_ring() -> None:
     """Voter 1 votes for 2's ring, loses its disk while the answer is in flight, and could then vote for 3's ring
     too."""
     chains = founded()
@@ -217,7 +217,7 @@ def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
     assert proposer.ballot == Ballot(8, 1)
 
 
-def test_a_wiped_lone_voter_votes_immediately_unless_it_finds_that_it_had_peers() -> None:
+def test_a_wiped_sole_voter_may_vote_unless_a_later_ring_shows_that_it_had_peers() -> None:
     alone = ring(1, (1,))
     for version, memory in ((2, Memory.RECOVERED), (3, Memory.LOST), (40, Memory.LOST)):
         node = founded((1,))[1]
@@ -267,7 +267,7 @@ def forced_upon(base: RingValue, voters: tuple[int, ...], forces: int = 1) -> Ri
     return ring(base.version + forces * FORCED_VERSIONS, voters, forced=base.forced + forces)
 
 
-def test_a_recovery_that_not_all_voters_answered_may_have_missed_a_forced_ring() -> None:
+def test_a_forced_ring_invalidates_a_voter_recovery_that_some_voters_did_not_answer() -> None:
     """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
     one = ring(1, (1, 2, 3, 4, 5, 6))
     forced = forced_upon(one, (1, 2, 3, 4, 5))
@@ -297,7 +297,7 @@ def test_a_recovery_that_all_voters_answered_stays_valid_through_later_rings(
         assert wiped.memory is expected, "whatever is forced upon a forced ring is worth no less"
 
 
-def test_a_ring_forced_on_a_base_older_than_the_recovery_needs_a_new_recovery() -> None:
+def test_a_ring_forced_from_an_older_version_invalidates_a_voters_recovery() -> None:
     three = ring(3)
     for base, memory in ((ring(2), Memory.LOST), (three, Memory.RECOVERED), (ring(9), Memory.RECOVERED)):
         wiped = chain(1, three, Memory.LOST)
@@ -306,14 +306,14 @@ def test_a_ring_forced_on_a_base_older_than_the_recovery_needs_a_new_recovery() 
         assert wiped.memory is memory
 
 
-def test_a_founder_accepts_a_ring_forced_on_its_first_ring_or_the_next_one() -> None:
+def test_a_founder_keeps_its_vote_only_if_a_ring_is_forced_from_version_1_or_2() -> None:
     for version, memory in ((1, Memory.RECOVERED), (2, Memory.RECOVERED), (3, Memory.LOST)):
         node = founded()[2]
         save(node.learn(forced_upon(ring(version), (1, 2))))
         assert node.memory is memory, "somebody remembers more"
 
 
-def test_a_wiped_voter_that_has_heard_from_all_peers_recovers_with_the_next_forced_ring() -> None:
+def test_a_wiped_voter_that_reached_all_peers_regains_its_vote_with_the_next_forced_ring() -> None:
     one, left = ring(1, (1, 2, 3, 4, 5)), (1, 2, 3)
     stuck = forced_upon(one, left)
     nodes = {1: chain(1, stuck), 2: chain(2, stuck, Memory.LOST), 3: chain(3, stuck, Memory.LOST)}

@@ -103,7 +103,7 @@ def test_a_change_that_moves_no_replica_takes_one_ring_version() -> None:
     assert plan.moves == [] and plan.copied == {3: 0}
 
 
-def test_moving_token_owners_needs_stages_even_if_all_members_are_replicas() -> None:
+def test_a_weight_change_is_staged_even_if_every_member_already_stores_every_partition() -> None:
     """With n=3, nothing moves among three nodes, but a bucket with n=1 may be created at any time."""
     ring = ring_of(3)
     plan = plan_weight(ring, [2], 2, [DEFAULT])
@@ -269,7 +269,7 @@ def test_wait_messages_use_the_right_singular_and_plural(waiting: Waiting, text:
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
-def test_a_plan_waits_only_for_the_quorums_of_buckets_whose_reads_and_writes_overlap() -> None:
+def test_a_plan_waits_for_confirmations_only_for_buckets_whose_r_and_w_overlap() -> None:
     second = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
     assert may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 1)]) is None
@@ -410,7 +410,7 @@ def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
                 assert len({hosts[number] for number in side}) == 3
 
 
-def test_preference_lists_are_full_at_every_step_of_a_join_and_no_unfilled_node_coordinates() -> None:
+def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the_data() -> None:
     """riak_core#228: the preference list was empty just after a join."""
     ring = ring_of(3)
     reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT]))
@@ -425,7 +425,7 @@ def test_preference_lists_are_full_at_every_step_of_a_join_and_no_unfilled_node_
                 assert placed.changing or 4 in placed.fallbacks
 
 
-def test_a_joining_node_is_not_added_to_a_short_list_of_old_replicas() -> None:
+def test_a_joining_node_is_not_counted_among_the_old_replicas_even_if_there_are_fewer_than_n() -> None:
     """With two nodes and n=3, the old replica list has a free place, but the newcomer must not take it."""
     ring = ring_of(2)
     placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT])))

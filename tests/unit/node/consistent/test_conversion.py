@@ -72,7 +72,7 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
 
 
 @pytest.mark.parametrize("change", [{"value": b"old"}, {"changes": (Change(ADD, COUNTER, 1),)}])
-def test_a_write_in_flight_during_a_conversion_is_not_acknowledged_if_a_later_decision_missed_it(change: Any) -> None:
+def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged(change: Any) -> None:
     cluster = cluster_with_stalled_plan(3)  # So the empty bucket changes without a plan of its own.
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.holds = messages_of(Write)

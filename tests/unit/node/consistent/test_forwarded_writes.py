@@ -24,7 +24,7 @@ INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
 
 
 class ForwardingScenario:
-    """`proposer` is the key's first replica. Clients are connected to `origin`, which is a replica only among three."""
+    """Forwards writes from `origin` to `proposer`, the first replica. `origin` is a replica only if `size` is 3."""
 
     def __init__(self, size: int = 3, **more: Any) -> None:
         self.cluster = SmallCluster(size, defaults=BucketProperties(conflicts="none", strict=True), **more)
@@ -216,7 +216,7 @@ def test_a_forwarded_write_without_a_majority_has_an_unknown_outcome() -> None:
 
 
 @pytest.mark.parametrize("apart_ms", range(4))
-def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: int) -> None:
+def test_competing_proposers_both_finish_while_the_third_replica_is_paused(apart_ms: int) -> None:
     scene = ForwardingScenario()
     scene.cluster.muted.add(scene.proposer)
     for node in (scene.second, scene.origin):
@@ -227,9 +227,7 @@ def test_a_proposer_that_is_outbid_does_not_wait_for_a_paused_replica(apart_ms: 
 
 
 @pytest.mark.parametrize(("operation", "is_done"), [(0, True), (7, False)])
-def test_a_write_with_a_long_timeout_waits_out_a_stall_unless_it_has_an_operation_id(
-    operation: int, is_done: bool
-) -> None:
+def test_only_a_write_without_an_operation_id_waits_for_a_stalled_leader(operation: int, is_done: bool) -> None:
     scene = ForwardingScenario(options=NodeOptions(request_timeout_ms=30_000))
     scene.cluster.put(scene.proposer, b"k", b"first")
     scene.cluster.delay_ms[scene.proposer] = 1_500

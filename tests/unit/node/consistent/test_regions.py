@@ -194,7 +194,7 @@ def test_another_region_takes_over_from_one_that_has_too_few_nodes_left() -> Non
 
 
 @pytest.mark.slow
-def test_force_names_every_bucket_that_loses_anything() -> None:
+def test_force_reports_which_data_each_bucket_loses() -> None:
     cluster = cluster_with_values()
     for name, changes in {
         b"confined": {"conflicts": "none", "regions": "eu"},

@@ -37,7 +37,7 @@ def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None
             assert value(cluster, reader) == [b"%d" % number]
 
 
-def test_a_put_and_a_get_each_take_one_round_trip() -> None:
+def test_a_conflicts_none_put_and_get_each_take_one_round_trip() -> None:
     cluster = new_cluster()
     first = cluster.preference_list(b"k")[0][0]
     put(cluster, first, b"1")
@@ -90,7 +90,7 @@ def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
     assert value(cluster, 1) == []
 
 
-def test_an_attempt_that_arrives_after_another_was_refused_is_not_applied() -> None:
+def test_a_conditional_write_that_failed_once_is_not_applied_by_a_later_attempt() -> None:
     cluster = new_cluster()
     late = {"condition": IF_PRESENT, "operation": 7}
     assert not put(cluster, 1, b"1", **late, repeated=True).done

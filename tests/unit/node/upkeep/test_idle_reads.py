@@ -1,4 +1,4 @@
-"""Background work finds what is due without reading the rest, and the scrub reads everything rarely."""
+"""Background tasks read only the records that are due. Only the weekly scrub reads the whole store."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_an_idle_node_reads_no_more_in_a_store_ten_times_as_large():
     assert small[Space.DATA] == 0 < small[Space.META]
 
 
-def test_a_record_counts_as_permanent_only_with_one_plain_value_and_no_ttl():
+def test_only_a_record_with_one_plain_value_and_no_ttl_is_exempt_from_expiry_sweeps():
     sizes, types, ended = (0, 300, 70_000), ("", "t" * 40), ((), (1 << 63,) * 20)
     for size, content_type, kind, expiry_ms, ids in product(sizes, types, (0, TOMBSTONE, 257), (0, 1, 1 << 41), ended):
         value, clock = (

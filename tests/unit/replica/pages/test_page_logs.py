@@ -141,7 +141,7 @@ def interrupt_the_writer(cluster: SmallCluster, node: int, after_ms: int) -> Non
     cluster.come_back(node)
 
 
-def test_a_hint_keeps_the_logged_pages_of_its_older_tree():
+def test_a_hint_for_a_paged_hash_is_delivered_whole_after_the_page_log_is_drained():
     cluster, (first, _, third) = busy_hash("siblings")
     cluster.kill(third)
     change_fields(cluster, first, range(40, 50), "hinted")

@@ -21,7 +21,7 @@ def collect(stamp: int, *stores: CollectionStamps) -> None:
         store.record_all_confirmed((0,), stamp)
 
 
-def test_a_restored_store_finds_which_collections_it_missed_and_where() -> None:
+def test_a_restored_store_detects_the_partitions_where_it_missed_a_tombstone_collection() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     collect(at(10), one, other)
     snapshot = dict(one.stamps)
@@ -41,7 +41,7 @@ def test_an_unfinished_confirmation_does_not_count_as_a_missed_collection() -> N
     assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed
 
 
-def test_a_request_to_confirm_a_collection_no_newer_than_the_last_confirmed_one_is_refused() -> None:
+def test_a_store_refuses_to_confirm_a_tombstone_collection_that_is_not_newer_than_its_last() -> None:
     """Otherwise a store that is restored to a state between the two confirmations would wrongly count as having taken
     part in the earlier collection."""
     store = CollectionStamps({})
@@ -87,10 +87,10 @@ def test_an_empty_store_counts_as_having_missed_every_collection() -> None:
     assert newcomer.missed == {0: make_stamp(1, 10)}, "until it is filled"
 
 
-def test_a_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -> None:
+def test_a_tombstone_collection_under_an_old_ring_does_not_hide_one_under_a_newer_ring() -> None:
     founder, other = CollectionStamps({}), CollectionStamps({})
     collect(at(10), founder, other)
-    founder = CollectionStamps({})  # The founder is restored to when it was alone.
+    founder = CollectionStamps({})  # The founder is restored to before the others joined.
     collect(make_stamp(1, 20), founder)
     assert other.merge_peer_stamps(founder.stamps, 2) == []
     assert founder.merge_peer_stamps(other.stamps, 1) == [0] and founder.missed == {0: at(10)}

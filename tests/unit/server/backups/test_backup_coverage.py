@@ -120,7 +120,7 @@ def test_backup_parts_from_before_and_after_a_conversion_cannot_be_combined(buck
     assert straddles_conversion(rings[2:])
 
 
-def test_a_backup_needs_the_single_node_of_a_deciding_region() -> None:
+def test_a_backup_is_incomplete_without_the_only_node_of_the_region_that_decides_writes() -> None:
     """That node decides writes alone, whatever the bucket's w. The other regions only have copies."""
     defaults = BucketProperties(conflicts="none", strict=True)
     known = SmallCluster(3, regions=["eu", "us", "us"], defaults=defaults).nodes[1].view.metadata

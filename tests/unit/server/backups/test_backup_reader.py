@@ -164,7 +164,7 @@ def test_a_restore_skips_a_damaged_copy_of_a_record(nodes: list[Node]) -> None:
         (3, Traces({}, all_before=5), {b"b"}),
     ],
 )
-def test_records_from_level_2_are_treated_as_having_transaction_markers(
+def test_a_backup_from_feature_level_2_is_treated_as_possibly_holding_transactions(
     nodes: list[Node], level: int, noted: Traces, expected: set[bytes]
 ) -> None:
     """Raising the feature level is recorded on the nodes, and leaves no trace in the records."""

@@ -1,4 +1,4 @@
-"""The rules of backups in object storage, on the library's store in memory. A real server is in tests/integration."""
+"""Backups in object storage, tested on an in-memory object store. tests/integration uses a real S3 server."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ def test_a_panic_in_the_s3_library_becomes_an_ordinary_error(store):
         raise type("PanicException", (BaseException,), {})
 
 
-def test_a_file_list_that_arrives_after_its_files_were_pruned_is_not_a_valid_part(store, nodes):
+def test_a_backup_part_counts_as_missing_if_its_file_list_arrives_after_pruning(store, nodes):
     for node in nodes:
         node.back_up(SECOND, full=True)
     name = f"parts/{SECOND}/n2.json"
@@ -186,7 +186,7 @@ def test_a_file_list_that_arrives_after_its_files_were_pruned_is_not_a_valid_par
     assert _read_for_list(S3Archive(store), SECOND).missing == ["n2"]
 
 
-def test_two_clusters_that_mark_a_prefix_together_do_not_lock_each_other_out(store, tmp_path, monkeypatch):
+def test_exactly_one_of_two_clusters_that_claim_an_s3_prefix_at_once_can_use_it(store, tmp_path, monkeypatch):
     ours, theirs = Node(tmp_path, 1), Node(tmp_path, 2)
     ours.s3, theirs.s3, theirs.cluster_id = store, store, "d" * 32
 

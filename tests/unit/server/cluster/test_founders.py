@@ -173,7 +173,7 @@ class Machines:
 
 @pytest.fixture
 def machines() -> Machines:
-    """The first host has founded a cluster, which no other knows of yet."""
+    """Return three hosts, of which the first has just founded a cluster that the others do not know of yet."""
     made = Machines()
     made.run("start 1 1, start 2 2, start 3 3")
     for _ in range(2):

@@ -190,7 +190,7 @@ def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
 @pytest.mark.extended
 @pytest.mark.parametrize("source", ["configuration", "cluster file"])
 @pytest.mark.parametrize("wrong", ["cd" * 16, ""])
-def test_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wrong, source):
+def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wrong, source):
     right, mistaken = (format_1.directory(tmp_path / name, CONTENT, state="open") for name in "ab")
     upgrade(right, secret="ef" * 16)
     upgrade(mistaken, secret=wrong)
@@ -205,7 +205,7 @@ def test_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wron
 
 @pytest.mark.extended
 @pytest.mark.parametrize("rotated", [False, True])
-def test_the_secret_is_kept_after_a_rotation_and_in_a_start_without_a_configured_secret(tmp_path, rotated):
+def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured_secret(tmp_path, rotated):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     upgrade(path, secret="ef" * 16)
     if rotated:
@@ -340,7 +340,7 @@ def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, 
     assert DataDirectory.open_read_only(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
 
 
-def test_an_upgrade_is_refused_during_a_plan_that_it_would_misread_unless_a_peer_has_migrated(tmp_path, running):
+def test_an_upgrade_is_refused_during_an_incompatible_plan_unless_a_peer_has_migrated(tmp_path, running):
     members = [replace(MEMBERS[0], number=n, region=region) for n, region in enumerate("aaabccc", 1)]
     members[1:] = [replace(one, id=f"{one.number:032x}", name=f"n{one.number}") for one in members[1:]]
     before, after = (create_ring(format_1.CLUSTER_ID, found, 16) for found in (members, members[3:]))
@@ -388,7 +388,7 @@ def test_every_command_refuses_newer_data_and_leaves_it_untouched(tmp_path, what
     assert files_of(tmp_path) == before
 
 
-def test_a_newer_backup_is_neither_skipped_nor_read_in_part(tmp_path):
+def test_a_backup_in_a_newer_format_is_refused_instead_of_skipped(tmp_path):
     def part(backup_id, level):
         path = tmp_path / backup_id / "n1"
         shutil.copytree(store, path / "store")

@@ -63,7 +63,7 @@ def test_an_empty_directory_becomes_a_one_node_cluster_and_stays_one(tmp_path: P
     assert (tmp_path / "n1" / "cluster.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_changed_password_persists_without_being_in_the_configuration(tmp_path: Path) -> None:
+def test_a_changed_password_is_remembered_by_a_later_start_that_configures_none(tmp_path: Path) -> None:
     """Otherwise nodes that join with this node's cluster file would also accept the old password."""
     born(tmp_path, new_cluster=True, password="first")
     born(tmp_path, password="second")
@@ -73,7 +73,8 @@ def test_a_changed_password_persists_without_being_in_the_configuration(tmp_path
 
 
 def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) -> None:
-    """Where data used to be, the volume may not be mounted: an empty node would serve in its place."""
+    """The directory may be empty only because its volume is not mounted. A new node would then serve without the
+    data."""
     data = tmp_path / "n1"
     data.mkdir()
     for settings in ({}, {"name": "n1", "client_listen": "127.0.0.1:7401"}):
@@ -314,7 +315,7 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     directory.close()
 
 
-def test_a_member_with_a_lost_disk_is_restored_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
+def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_to_join(tmp_path: Path) -> None:
     """The node is refused, and told to start with --cluster alone. That works in the same directory."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")

@@ -64,7 +64,7 @@ def test_a_silent_supervisor_times_out_and_pending_requests_are_bounded() -> Non
 
 
 @pytest.mark.parametrize("action", ["pause", "kill"])
-def test_a_node_refuses_a_control_action_that_would_prevent_its_own_answer(action: Any) -> None:
+def test_a_node_refuses_a_supervisor_action_that_would_keep_it_from_replying(action: Any) -> None:
     node = Node()
     node.supervision.act("n1", action, node.replies.append)
     assert isinstance(node.replies[0], LocalRefusal)
@@ -122,7 +122,7 @@ class Child:
 
 
 def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], Any]:
-    """Return what happens to n2 in this state when n1 passes this action on, and n1's answer."""
+    """Let n1 request `action` while n2 is in `state`. Returns the supervised processes and the supervisor's reply."""
     children = {"n1": Child(), "n2": Child(state)}
 
     async def start(name: str) -> None:

@@ -111,7 +111,7 @@ def test_a_large_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(
 
 @pytest.mark.extended
 @both_kinds
-def test_repeated_copies_reach_a_returning_replica_and_keep_the_version_vector_short(conflicts: Conflicts):
+def test_repeated_copy_commands_keep_the_version_vector_short_and_replicas_converge(conflicts: Conflicts):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
     redis.call("HSET", "b:new", *fields(range(20)))
@@ -192,7 +192,7 @@ def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_
 
 
 @pytest.mark.sources
-def test_a_script_that_runs_out_of_time_repeats_its_long_read_in_short_steps(
+def test_a_script_past_its_time_slice_reads_a_large_set_a_few_pages_per_loop_turn(
     pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch
 ):
     cluster = cluster_of("none", fanout=4)
@@ -209,7 +209,9 @@ def test_a_script_that_runs_out_of_time_repeats_its_long_read_in_short_steps(
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_delete_with_an_old_context_and_its_retry_work_in_steps(conflicts: Conflicts, pages_per_turn: Longest):
+def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_retried(
+    conflicts: Conflicts, pages_per_turn: Longest
+):
     cluster = cluster_of(conflicts, fanout=4)
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *fields(range(0, 2_400, 2)))

@@ -66,7 +66,7 @@ def commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
 @pytest.mark.slow
 @both_kinds
 def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_node(conflicts: Conflicts):
-    """Two of the five nodes are no replicas of a key, and fetch what they read."""
+    """Each key has two nodes that are not its replicas, and must fetch the pages that they read."""
     clusters, rng = [cluster_of(conflicts, 5, fanout) for fanout in (2, 0)], random.Random(1)
     clients = [[client(cluster, node) for node in cluster.nodes] for cluster in clusters]
     for _ in range(300):
@@ -194,7 +194,7 @@ def test_both_sides_of_a_partition_keep_their_changes():
 
 
 @pytest.mark.extended
-def test_a_fallback_copies_a_very_large_collection_only_if_writes_need_it():
+def test_a_very_large_collection_is_copied_to_a_fallback_only_if_the_write_quorum_needs_it():
     cluster = cluster_of("siblings", 5, fanout=32)
     (first, second, third), fallbacks = cluster.preference_list(b"k")
     redis = client(cluster, first)

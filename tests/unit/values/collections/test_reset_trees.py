@@ -107,7 +107,7 @@ def test_reset_markers_move_with_their_record_and_survive_page_removal():
 
 
 @pytest.mark.extended
-def test_scores_survive_conversion_in_both_directions():
+def test_sorted_set_scores_survive_a_conversion_to_conflicts_none_and_back():
     cluster, first, second = leaderboard()
     part(cluster, second)
     do(cluster, first, "DEL")
@@ -179,7 +179,7 @@ def test_reset_markers_stay_until_a_replica_that_was_cut_off_has_merged_them():
 
 
 @pytest.mark.extended
-def test_reset_markers_that_return_from_one_replica_do_not_affect_new_counters():
+def test_old_reset_markers_that_a_replica_brings_back_do_not_reset_new_counters():
     cluster, first, second = collecting_leaderboard()
     do(cluster, first, "SET text")
     cluster.wait(GRACE_HOURS + 1)

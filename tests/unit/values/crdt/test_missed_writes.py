@@ -30,7 +30,7 @@ def keeps_its_reply(own: FirstEvent, other: FirstEvent, change: Change) -> bool:
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_only_the_earlier_of_two_regions_reports_an_added_element_as_new(change: Change) -> None:
+def test_only_the_earlier_of_two_concurrent_adds_reports_the_element_as_new(change: Change) -> None:
     early, late = event(1, 1_000, change), event(2, 1_001, change)
     early.rivals, late.rivals = [2], [1]
     assert keeps_its_reply(early, late, change)

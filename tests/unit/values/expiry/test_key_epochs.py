@@ -25,7 +25,7 @@ def shown(record: Record) -> list[object]:
 @pytest.mark.sample(2)
 @pytest.mark.sources
 @pytest.mark.parametrize("names", [(LATEST, EXPIRY), (LATEST, LATEST), (EXPIRY, EXPIRY), (LATEST,)])
-def test_the_fast_path_for_an_undisputed_epoch_agrees_with_the_full_rules(
+def test_the_key_epoch_fast_path_gives_the_same_result_as_the_full_rules(
     names: tuple[bytes, ...], monkeypatch: pytest.MonkeyPatch
 ):
     values = (Element(b"ha", 1, 1, EARLY, b"1"), Element(b"hb", 1, 2, LATE, b"2"))

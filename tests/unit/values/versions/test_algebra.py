@@ -76,7 +76,7 @@ def test_a_put_that_is_not_later_than_its_context_raises_an_assertion() -> None:
         put(None, Context({A: 1}, 10), B, 10)
 
 
-def test_a_context_with_a_false_timestamp_does_not_order_an_effect_before_its_cause() -> None:
+def test_a_put_is_later_than_the_value_it_replaces_even_if_its_context_has_a_false_timestamp() -> None:
     first = put(None, EMPTY_CONTEXT, A, 100)
     second = put(first, Context({A: 1}, 3), B, 4)
     assert [sibling.time for sibling in second.siblings] == [101]
@@ -95,7 +95,7 @@ def test_merging_two_records_returns_the_one_that_already_contains_the_other() -
     assert sync(twin, first) is twin
 
 
-def test_sync_fully_merges_records_with_equal_clocks_and_different_siblings() -> None:
+def test_merging_records_with_equal_clocks_drops_a_sibling_that_one_of_them_removed() -> None:
     """One last-write-wins replica dropped A's event, and another overwrote B's. Both events are gone after the
     merge."""
     both = put(put(None, EMPTY_CONTEXT, A, 10), EMPTY_CONTEXT, B, 11)
@@ -164,7 +164,7 @@ def test_an_operation_is_found_by_its_id_and_id_zero_matches_none() -> None:
     assert has_operation(record, 0) is None
 
 
-def test_a_delete_records_all_writes_that_it_replaces_and_a_put_only_retried_ones() -> None:
+def test_a_delete_lists_all_replaced_operation_ids_and_a_put_only_those_of_retried_writes() -> None:
     value = put(None, EMPTY_CONTEXT, A, 10, operation=7)
     assert put(value, context_of(value), A, 11).siblings[0].ended == ()
     deleted = update(value, context_of(value), A, 11, b"", "", TOMBSTONE, 0, 8)

@@ -35,7 +35,7 @@ def merged_one_by_one(left: Record, right: Record) -> Elements:
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("changes", [0, 1, 3, 30, 500])
 @pytest.mark.parametrize("size", [0, 1, 40, 256, 2_000])
-def test_merges_of_any_size_equal_the_full_merge(size: int, changes: int) -> None:
+def test_the_optimised_element_merge_equals_the_element_by_element_merge_at_any_size(size: int, changes: int) -> None:
     for seed in range(10):
         random = Random(seed)
         elements = list(dict.fromkeys([random_element(random, size + 1) for _ in range(size)]))

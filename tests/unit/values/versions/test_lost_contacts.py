@@ -3,7 +3,7 @@
 from quorate.values.versions.lost_contacts import LOSSES_MAX, LostContacts
 
 
-def test_a_loss_of_contact_with_a_member_is_forgotten_only_after_enough_time_connected():
+def test_a_lost_contact_is_forgotten_only_after_the_member_has_been_connected_long_enough():
     losses = LostContacts(100)
     losses.on_lost(1, (7_000, 7_000), (), 0)
     assert losses.losses_affecting([1], 5_000) == [(7_000, 7_000, True)]
@@ -20,7 +20,7 @@ def test_a_lost_contact_affects_only_the_members_that_were_absent():
     assert [len(losses.losses_affecting([member], 1)) for member in (1, 2, 3)] == [1, 1, 0]
 
 
-def test_hints_are_awaited_for_as_long_as_the_member_was_away():
+def test_a_returned_members_hints_are_expected_for_as_long_as_it_was_away():
     losses = LostContacts(600_000)
     losses.on_lost(1, (7_000, 7_000), (), 0)
     losses.on_returned(1, 60_000)

@@ -164,7 +164,7 @@ def test_a_load_that_another_load_has_superseded_is_never_swapped_in() -> None:
     assert values(cluster) == []
 
 
-def test_deleting_all_buckets_takes_one_metadata_entry_and_deleting_one_leaves_the_others() -> None:
+def test_deleting_one_bucket_spares_the_others_and_deleting_all_leaves_no_per_bucket_metadata() -> None:
     cluster = MembershipCluster()
     longest = b"x" * 64
     for round_ in range(2):
@@ -211,7 +211,7 @@ def test_a_cursor_does_not_continue_in_another_bucket_epoch(bucket: bytes) -> No
         assert cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, cursor=cursor))).kind == "caller"
 
 
-def test_the_bucket_epoch_kept_for_rollback_follows_new_members_and_properties() -> None:
+def test_data_kept_for_rollback_survives_a_join_and_bucket_property_changes() -> None:
     cluster = MembershipCluster()
     load(cluster, b"1")
     load(cluster, b"2")
@@ -326,14 +326,14 @@ def test_every_region_follows_a_swap_and_a_delete_and_keys_count_once() -> None:
     cluster.run_until(lambda: not stored(cluster), "the records are removed", step_ms=200)
 
 
-def test_a_restore_that_blocks_writes_also_blocks_those_to_a_deleted_bucket() -> None:
+def test_the_write_block_of_a_restore_also_applies_to_a_bucket_that_was_deleted() -> None:
     cluster = MembershipCluster(1)
     delete(cluster, b"b")
     done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
     assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"
 
 
-def test_rolling_back_all_buckets_twice_leaves_a_later_load_alone() -> None:
+def test_rolling_back_all_buckets_does_not_affect_a_bucket_that_was_loaded_later() -> None:
     table = UNUSED.with_staged(b"early", 1).swapped_in(b"early", 1, 2)
     table = table.with_staged(ALL_BUCKETS, 3).swapped_in(ALL_BUCKETS, 3, 4)
     table = table.with_staged(b"late", 5).swapped_in(b"late", 5, 6)
@@ -365,7 +365,7 @@ def test_merging_forked_rings_keeps_the_bucket_deletes_of_both_sides() -> None:
         assert [merged.entry(name).live for name in (b"a", b"b", b"c")] == [6, 5, 0]
 
 
-def test_a_bucket_delete_names_unreached_members_and_works_during_a_join() -> None:
+def test_a_bucket_delete_works_during_a_join_and_reports_unreachable_members() -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))

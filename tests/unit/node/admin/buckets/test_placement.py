@@ -48,7 +48,7 @@ def holders(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_buckets_that_inherit_together_placement_share_replicas_and_others_hash_by_name() -> None:
+def test_together_placement_pins_to_slot_0_when_inherited_and_by_bucket_name_when_explicit() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
@@ -64,7 +64,9 @@ def test_the_first_replicas_of_pinned_buckets_are_spread_over_the_members(size: 
 
 
 @pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (PINS - 1, 0), (5, 5)])
-def test_a_placement_scheme_includes_pinned_slots_as_well_as_n_and_regions(pins: tuple[int | None, int | None]) -> None:
+def test_a_placement_scheme_encodes_replica_counts_regions_and_pinned_slots(
+    pins: tuple[int | None, int | None],
+) -> None:
     scheme = Quorum(3, 2, 2, Quorum(3, 2, 2, regions=255, pinned_to=pins[0]), 255, pinned_to=pins[1]).scheme
     assert (counts_of(scheme), regions_kept(scheme), pins_of(scheme)) == ((3, 3), (255, 255), pins)
     assert changes_nothing(scheme) == (pins[0] == pins[1])
@@ -159,9 +161,7 @@ LARGE = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUn
 
 
 @pytest.mark.parametrize(("more", "together"), [(STREAM, True), (STREAM | LARGE, False), ({}, False)])
-def test_an_item_shares_its_replicas_with_its_completion_records_and_a_one_shard_stream(
-    more: dict[str, Any], together: bool
-) -> None:
+def test_a_table_item_has_the_same_replicas_as_its_completion_records(more: dict[str, Any], together: bool) -> None:
     cluster = TableCluster(5)
     cluster.create(**more)
     for number in range(8):

@@ -70,7 +70,7 @@ def test_a_new_store_is_not_treated_as_restored() -> None:
     assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.CONSISTENT
 
 
-def test_a_process_that_has_sent_less_than_its_peer_received_is_detected_as_restored() -> None:
+def test_a_process_that_has_sent_fewer_frames_than_its_peer_received_is_a_resumed_snapshot() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
     assert verdict(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
     assert verdict(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
@@ -79,7 +79,7 @@ def test_a_process_that_has_sent_less_than_its_peer_received_is_detected_as_rest
     assert verdict(of_another_incarnation, sent=0) is Verdict.CONSISTENT
 
 
-def test_a_later_incarnation_is_treated_as_a_clone_unless_no_peer_knows_this_store() -> None:
+def test_a_peer_that_knows_a_later_incarnation_indicates_a_clone_or_a_resumed_snapshot() -> None:
     visited = Greeting(0, {}, [300, 400])
     assert verdict(visited) is Verdict.COPY_EXISTS
     assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
@@ -106,7 +106,7 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
 )  # fmt: skip
-def test_two_simultaneous_stores_of_one_member_are_treated_as_separate_clusters(
+def test_a_second_store_that_runs_as_the_same_member_is_assigned_to_another_cluster(
     contacts: dict[int, Contact], expected: Verdict
 ) -> None:
     assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected

@@ -80,7 +80,7 @@ def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member
     assert NOBODY in cluster.nodes[1].view.names
 
 
-def test_a_peer_that_has_joined_and_left_in_the_meantime_is_answered() -> None:
+def test_a_node_answers_a_peer_that_joined_and_left_while_the_node_was_down() -> None:
     """Otherwise the peer could not hand over its data, and would never exit."""
     cluster = MembershipCluster(5)
     cluster.in_haste = False

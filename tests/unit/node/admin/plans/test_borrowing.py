@@ -1,4 +1,4 @@
-"""A newcomer and one member are down. Without a fallback, a plan's old and new replica sets stand in for each other
+"""A joining node and one member are down. Without a fallback, a plan's old and new replica sets stand in for each other
 (`dynamo.quorum.put_tally`)."""
 
 from __future__ import annotations

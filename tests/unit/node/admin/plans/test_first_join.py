@@ -85,7 +85,7 @@ def test_the_plan_is_aborted_if_the_newcomer_never_connects() -> None:
 
 
 def test_a_newcomer_that_dies_later_is_named_with_advice(caplog: pytest.LogCaptureFixture) -> None:
-    """The joining node may hold a write by then, so only the operator may abort."""
+    """The joining node may already hold a write, so the plan is not aborted automatically."""
     cluster = begin_first_join()
     cluster.run_until(lambda: cluster.starting == 2, "it is told")
     cluster.in_haste = False

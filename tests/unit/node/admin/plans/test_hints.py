@@ -18,7 +18,7 @@ REPLACE = MembershipChange("replace", "n5", by="n6")
 
 
 def with_hints() -> MembershipCluster:
-    """`AWAY` missed every write, and some of its hints are with `LEAVER`."""
+    """Return a cluster in which `AWAY` has missed every write, and `LEAVER` holds some of the hints for it."""
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.kill(AWAY)

@@ -175,7 +175,7 @@ def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progr
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("heard", [True, False])
-def test_a_leaving_member_exits_once_its_data_is_handed_over_or_has_long_been_refused(heard: bool) -> None:
+def test_a_leaving_member_exits_even_if_its_handover_stalls_and_then_keeps_its_data(heard: bool) -> None:
     cluster = MembershipCluster(4)
     cluster.stock()
     transmit = cluster.transmit

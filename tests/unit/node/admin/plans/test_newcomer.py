@@ -21,7 +21,7 @@ AFTER_MS = [0, 1, 2, 5, 20, 50, 100, 300, 1_000]
 
 
 def killed_in(stage: Stage, after_ms: int) -> MembershipCluster:
-    """The newcomer of a join is killed some time after a stage has begun."""
+    """Begin a join, kill the joining node `after_ms` into `stage`, and return the cluster."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)

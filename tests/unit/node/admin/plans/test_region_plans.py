@@ -193,7 +193,7 @@ def test_a_region_can_join_a_cluster_whose_buckets_are_stored_in_only_some_regio
 @pytest.mark.slow
 @pytest.mark.parametrize("regions", ["ap", "eu,ap", "us,ap"])
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
-def test_a_region_can_leave_before_other_regions_that_buckets_name(regions: str, conflicts: str) -> None:
+def test_removing_a_region_keeps_the_data_of_buckets_that_name_other_regions(regions: str, conflicts: str) -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     set_bucket(cluster, b"carts", regions=regions, conflicts=conflicts)
@@ -229,7 +229,7 @@ def test_writes_decided_by_three_regions_stay_readable_after_one_region_leaves()
 
 
 @pytest.mark.slow
-def test_a_region_that_stops_storing_a_bucket_still_reads_the_writes_it_acknowledged() -> None:
+def test_a_region_that_stops_storing_a_bucket_can_still_read_the_writes_that_it_acknowledged() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"], anti_entropy=True)
     for one in US:
         for other in EU:

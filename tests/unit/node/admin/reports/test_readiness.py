@@ -41,7 +41,7 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     assert ready(cluster) == others
 
 
-def test_the_last_two_nodes_stay_ready_when_they_report_their_store_state_again() -> None:
+def test_two_of_three_nodes_stay_ready_when_they_repeat_their_introductions() -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     settle(cluster)
@@ -118,7 +118,7 @@ def test_a_node_with_an_empty_disk_is_ready_when_it_has_bootstrapped() -> None:
     assert ready(cluster) == [1, 2, 3]
 
 
-def test_nodes_are_ready_if_all_of_them_are_missing_some_data() -> None:
+def test_nodes_count_as_ready_if_all_of_them_are_bootstrapping() -> None:
     """After a power failure, for example, no node has more data than another, and the cluster has to serve."""
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -211,7 +211,7 @@ def test_the_tests_catch_a_node_that_reports_ready_before_it_catches_up():
 
 
 @pytest.mark.extended
-def test_a_node_may_stop_after_a_full_restore_once_all_nodes_are_ready():
+def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restore():
     cluster = GroupCluster()
     for number in 1, 2, 3:
         cluster.kill(number)

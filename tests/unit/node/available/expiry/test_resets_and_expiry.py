@@ -169,7 +169,7 @@ def test_an_increment_does_not_hide_other_siblings(other: str, shown: list[bytes
     ],
 )
 @pytest.mark.parametrize("stale_is_first", [True, False])
-def test_a_write_that_the_coordinator_missed_is_ordered_before_its_command_whatever_the_timestamps(
+def test_a_command_sees_a_write_that_its_coordinator_missed_despite_clock_skew(
     before: str, missed: str, line: str, stale_is_first: bool
 ) -> None:
     cluster = RedisCluster("strict=true")
@@ -253,7 +253,7 @@ def test_a_delete_that_replies_0_has_not_removed_a_concurrent_put(
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("own", ["SET b:k 5 EX 10", "SET b:k 5 EX 10; INCR b:k", "INCR b:k; EXPIRE b:k 10"])
 @pytest.mark.parametrize("ttl", [0, 100])
-def test_a_bucket_ttl_that_outlasts_a_concurrent_key_ttl_still_follows_later_bucket_changes(own: str, ttl: int) -> None:
+def test_a_key_that_kept_the_bucket_ttl_in_a_race_follows_later_changes_of_that_ttl(own: str, ttl: int) -> None:
     cluster = RedisCluster(f"ttl={ttl}")
     cluster.call(cluster.first, "SET b:k 1")
     cluster.on_both_sides(own, "SET b:k 7; INCR b:k")

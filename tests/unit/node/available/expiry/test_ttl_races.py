@@ -99,7 +99,7 @@ def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> Non
         assert len(cluster.call(cluster.first, on_numbered_key(number, "KV.GET @"))[1]) == 1
 
 
-def test_pops_and_appends_keep_their_coordinator_while_it_seems_slow_to_one_node() -> None:
+def test_pops_and_appends_stay_exact_while_one_node_considers_their_coordinator_slow() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     for line, replies in (("SPOP b:{k}", {b"a", None}), ("APPEND b:{k} a", {1, 2})):

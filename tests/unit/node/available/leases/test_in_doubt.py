@@ -146,7 +146,7 @@ def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_a_pop_returns_a_constantly_changing_value_as_it_was_at_the_prepare() -> None:
+def test_getdel_of_a_constantly_changing_key_keeps_the_value_written_after_its_prepare() -> None:
     cluster = tagged_cluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
@@ -173,7 +173,7 @@ def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
         test_completion_records_survive_restarts("SPOP @", None)
 
 
-def test_a_pop_in_doubt_learns_that_another_pop_took_its_element_although_replicas_restarted() -> None:
+def test_a_pop_in_doubt_gets_nothing_if_another_pop_took_its_element_after_replicas_restarted() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = left_in_doubt(cluster, "SPOP @")
@@ -297,7 +297,7 @@ def test_the_outcome_of_a_pop_is_not_decided_by_replicas_that_lack_its_data() ->
 
 
 def busy(cluster: RedisCluster) -> Callable[[], None]:
-    """Requests for the key wait at `first`, and become one write when the returned function is called."""
+    """Stall a write at `first`, so that later requests queue up. The returned function releases them as one batch."""
     let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
     send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
     cluster.world.run(10)
@@ -305,7 +305,7 @@ def busy(cluster: RedisCluster) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize(("rival", "wanted"), [("SPOP @", b"job"), ("SREM @ job", 1)])
-def test_a_pop_whose_node_falls_silent_learns_that_a_rival_write_took_its_element(rival: str, wanted: object) -> None:
+def test_a_pop_that_is_cut_off_gets_nothing_if_a_concurrent_write_took_its_element(rival: str, wanted: object) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     let_go, clients = busy(cluster), []

@@ -16,7 +16,7 @@ from tests.unit.resp_session import Session
 
 
 def cut_off_with_prepare(cluster: RedisCluster) -> Session:
-    """`fallback` has the prepare of a GETDEL, and reaches no other node. The value is still in the key."""
+    """Start a GETDEL at `fallback`, and isolate that node between the prepare and the removal. Returns its client."""
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
@@ -107,7 +107,7 @@ def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
 
 
 @pytest.mark.extended
-def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_client_node_missed() -> None:
+def test_a_pop_in_doubt_finds_its_outcome_although_the_replicas_changed_meanwhile() -> None:
     cluster = tagged_cluster()
     client, before = cut_off_with_prepare(cluster), replicas(cluster)
     join(cluster, 5, 6, 7)
@@ -128,7 +128,7 @@ def test_completion_records_are_found_on_the_replicas_of_a_ring_that_the_client_
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("is_told", [True, False])
-def test_a_restored_replica_does_not_deny_that_a_completion_record_exists(is_told: bool) -> None:
+def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_told: bool) -> None:
     """The replica cannot detect by itself that it was restored. With `is_told`, a peer reveals that before the replica
     restarts again. Otherwise no peer can."""
     cluster = tagged_cluster()

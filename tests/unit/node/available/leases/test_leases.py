@@ -147,7 +147,9 @@ def test_a_slow_write_is_acknowledged_if_no_other_write_takes_over_its_lease(clu
     assert slow.replies() == [1]
 
 
-def test_a_write_never_gets_a_timestamp_beyond_the_limit_in_its_lease_request(cluster: RedisCluster) -> None:
+def test_a_write_renews_its_lease_if_a_clock_jump_puts_its_timestamp_past_the_lease_limit(
+    cluster: RedisCluster,
+) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")
     cluster.world.run(1)
     cluster.ports[cluster.first].skew_ms += 2 * HOLD_MS
@@ -250,7 +252,7 @@ def stored_in_one_of_two_regions() -> RedisCluster:
 
 
 @pytest.mark.extended
-def test_a_rename_keeps_a_ttl_that_was_set_in_a_region_that_does_not_store_the_key() -> None:
+def test_a_rename_keeps_a_ttl_set_concurrently_through_a_region_that_does_not_store_the_key() -> None:
     cluster, seen = stored_in_one_of_two_regions(), set()
     for delay_ms in range(0, 26, 2):
         cluster.call(1, "SET b:{k} a EX 500")

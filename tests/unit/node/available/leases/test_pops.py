@@ -272,7 +272,7 @@ def test_the_second_round_of_a_put_does_not_bring_back_a_popped_value(conflicts:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize(("third", "wanted"), [("SET @ new", [b"new"]), ("DEL @", []), ("SUNIONSTORE @ @set", [])])
-def test_a_moved_value_does_not_return_if_a_third_write_has_replaced_it(
+def test_a_renamed_value_does_not_return_to_its_source_key_after_a_concurrent_overwrite(
     conflicts: str, third: str, wanted: list[bytes]
 ) -> None:
     """The third write comes between the steps of the move, which then has nothing to remove."""

@@ -57,7 +57,7 @@ def test_a_forwarding_non_replica_waits_for_the_coordinators_result():
 
 
 def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
-    """Only `holder` has the field `hidden`, and the coordinator has seen no sign of a failure."""
+    """Store the field `hidden` only on `holder`, without any failure that the coordinator `first` could notice."""
     node = cluster.nodes[holder]
     key = node.pages(b"b", b"k").key
     found = node.storage.records.previous(key)
@@ -70,7 +70,7 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     cluster.sent.clear()
 
 
-def test_a_forwarding_replica_with_newer_data_waits_for_the_second_round():
+def test_a_forwarding_replica_with_newer_data_replies_with_the_result_of_the_second_round():
     cluster, (first, second, _) = cluster_with_hash()
     hide_a_write(cluster, first, second)
     assert client(cluster, second).call("HSET", "b:k", "hidden", "replaced") == 0
@@ -78,7 +78,7 @@ def test_a_forwarding_replica_with_newer_data_waits_for_the_second_round():
 
 
 @pytest.mark.parametrize("is_heard", [True, False])
-def test_no_second_round_runs_once_the_client_may_have_the_result(is_heard: bool):
+def test_a_write_skips_its_second_round_once_an_early_result_may_have_reached_the_client(is_heard: bool):
     cluster, (first, second, third) = cluster_with_hash()
     hide_a_write(cluster, first, third)
     cluster.delay_ms[second] = 3

@@ -35,7 +35,7 @@ def write_concurrently(cluster: SmallCluster, node: int, *requests: tuple[Change
     return results
 
 
-def test_a_second_round_keeps_the_increments_of_its_coordinator() -> None:
+def test_an_increment_that_needs_a_second_round_keeps_its_coordinators_earlier_increments() -> None:
     """The first round has already replaced the coordinator's partial sum on all nodes, so the second round must keep
     it."""
     cluster = SmallCluster()
@@ -56,7 +56,7 @@ def test_a_second_round_that_refuses_a_change_keeps_the_old_value() -> None:
     assert_equal_copies(cluster)
 
 
-def test_a_second_round_keeps_the_expiry_of_a_set_that_its_first_round_had_emptied() -> None:
+def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member() -> None:
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
     change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
@@ -68,7 +68,7 @@ def test_a_second_round_keeps_the_expiry_of_a_set_that_its_first_round_had_empti
     assert_equal_copies(cluster)
 
 
-def test_a_refused_write_restores_the_elements_that_it_had_cleared() -> None:
+def test_a_refused_write_in_a_batch_does_not_clear_the_collection() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
@@ -106,7 +106,7 @@ def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
-def test_an_increment_counts_if_it_arrives_before_the_value_that_it_was_added_to(gap_ms: int) -> None:
+def test_an_increment_is_kept_if_it_reaches_a_replica_before_the_put_that_it_builds_on(gap_ms: int) -> None:
     """Writes can be reordered like this when they are resent after a ring change. The second round of SET must keep its
     value."""
     cluster = SmallCluster()

@@ -56,7 +56,7 @@ def settle(cluster: MembershipCluster) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_a_put_over_missed_counters_and_later_commands_yield_the_event_loop(
+def test_overwriting_counters_that_the_coordinator_missed_reads_few_pages_per_loop_turn(
     conflicts: Conflicts, pages_per_turn: Longest
 ):
     cluster, first, _, third = missed(conflicts)

@@ -94,7 +94,7 @@ def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: 
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_is_refused_if_it_has_its_lease_but_cannot_read_a_majority() -> None:
+def test_getset_on_a_counter_is_refused_if_it_cannot_read_a_majority() -> None:
     cluster = tagged_cluster("r=1 w=1")
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
     hold_back(cluster, cluster.second, Write)
@@ -151,7 +151,7 @@ def test_a_getset_of_a_value_without_increments_needs_no_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_stores_a_completion_record_for_a_getdel_whose_outcome_is_unknown() -> None:
+def test_getset_and_a_getdel_in_doubt_return_each_increment_once() -> None:
     cluster = Regions()
     cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit

@@ -89,7 +89,7 @@ def test_a_write_that_raises_an_exception_does_not_block_the_others() -> None:
 
 
 @pytest.mark.parametrize("w", [1, 2, 3])
-def test_a_write_is_reported_as_unchanged_only_if_w_nodes_hold_the_value(w: int) -> None:
+def test_a_write_that_changes_nothing_is_acknowledged_only_once_w_nodes_hold_the_value(w: int) -> None:
     """The first addition was stored on only one node, and its client retries. The reply must be durable."""
     cluster = SmallCluster()
     change(cluster, 1, add(b"n"))

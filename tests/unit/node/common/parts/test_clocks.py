@@ -54,7 +54,7 @@ def test_locks_keep_their_holders_while_one_nodes_clock_is_wrong(skew_ms: int) -
 
 
 @pytest.mark.parametrize("away", [[1], [1, 2]])
-def test_a_wrong_clock_stays_flagged_while_peers_restart(away: list[int]) -> None:
+def test_a_node_with_a_wrong_clock_keeps_refusing_requests_while_its_peers_restart(away: list[int]) -> None:
     cluster = started()
     cluster.ports[3].skew_ms = HOUR_MS
     cluster.world.run(300)

@@ -136,7 +136,7 @@ def test_a_near_peer_that_slows_to_100_ms_is_detected_as_quickly_as_usual(far: d
     assert answers <= 3
 
 
-def test_a_slow_near_peer_is_asked_before_a_healthy_peer_that_is_even_further_away() -> None:
+def test_peers_are_ranked_by_latency_whether_they_are_slow_or_distant() -> None:
     detector = detector_at({2: 1.0, 3: 1.0, 4: 80.0, 5: 300.0})
     answer(detector, {2: 1.0, 3: 150.0}, 200)
     detector.tick(TICK_INTERVAL_MS)
@@ -205,7 +205,7 @@ def test_near_replicas_are_read_first(places: dict[int, str]) -> None:
     assert reads_asked(cluster, 1) == [2] * 20
 
 
-def test_a_near_replica_that_stops_is_found_as_quickly_as_if_all_were_near() -> None:
+def test_a_stopped_nearby_replica_is_detected_quickly_even_if_other_peers_are_distant() -> None:
     cluster = far_apart({1: "eu", 2: "eu", 3: "us", 4: "ap", 5: "ap"})
     key = next(
         key for key in [b"k%d" % index for index in range(99)] if {*cluster.preference_list(key)[0]} == {1, 2, 3}
@@ -304,7 +304,7 @@ def test_the_first_write_of_a_replica_group_with_distant_members_meets_its_time_
 
 
 @pytest.mark.slow
-def test_the_second_phase_of_a_conflicts_none_write_is_timed_separately() -> None:
+def test_conflicts_none_writes_across_regions_make_no_peer_look_slow() -> None:
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
     cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
@@ -353,7 +353,7 @@ def late_read(places: dict[int, str], late: int) -> tuple[SmallCluster, float]:
         ({1: "us", 2: "eu", 3: "ap"}, 1.25 * 150),
     ],
 )
-def test_a_read_asks_one_more_replica_when_that_may_be_faster(places: dict[int, str], after_ms: float) -> None:
+def test_a_read_asks_another_replica_once_the_first_is_overdue(places: dict[int, str], after_ms: float) -> None:
     """The extra read is sent after the expected times of both replicas have passed, or when the first is overdue."""
     cluster, began_ms = late_read(places, late=2)
     first = reads_asked(cluster, 1)

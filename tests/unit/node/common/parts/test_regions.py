@@ -181,7 +181,7 @@ def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled()
     assert nodes.values(US[1], b"key") == [b"value"]
 
 
-def test_hints_from_another_region_do_not_make_reads_uncertain() -> None:
+def test_pending_hints_in_another_region_do_not_prevent_a_not_found_reply() -> None:
     nodes = cluster()
     cut_off(nodes, US)
     nodes.put(EU[0], b"key", b"value")

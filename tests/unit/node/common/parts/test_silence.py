@@ -262,7 +262,7 @@ def test_a_forwarded_get_moves_away_from_a_silent_replica_but_a_put_waits() -> N
     assert (cluster.counter("forwards"), replies) == (3, []), "it may be under way at the silent one"
 
 
-def test_a_node_that_serves_reads_alone_comes_to_suspect_a_silent_peer_by_its_probes() -> None:
+def test_probes_make_a_silent_peer_suspected_even_if_the_only_traffic_is_reads() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(2_000)

@@ -9,7 +9,7 @@ GROUP = (1, 2, 3)
 
 
 class GroupCluster(TransactionCluster):
-    """A cluster in which node 1 is the leader, and every node has compared its storage with the others."""
+    """A cluster that has finished its startup repair, and in which node 1 leads the replica group."""
 
     def __init__(self, size=3, **more):
         super().__init__(size, anti_entropy=True, **more)

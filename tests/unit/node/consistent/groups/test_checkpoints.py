@@ -52,7 +52,7 @@ def test_a_busy_key_is_stored_once_for_each_checkpoint():
 
 
 @pytest.mark.extended
-def test_a_key_stored_ahead_of_a_checkpoint_still_ends_with_its_last_value():
+def test_a_key_flushed_before_a_checkpoint_still_ends_with_its_last_value():
     cluster = GroupCluster()
     write_steadily(cluster, [number % 40 for number in range(160)])
     cluster.world.run(1_000)

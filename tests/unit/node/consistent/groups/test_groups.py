@@ -72,7 +72,7 @@ def test_a_cut_link_to_the_leader_causes_no_takeover():
 
 
 def with_an_entry_at_node_2(leader):
-    """Node 2 has accepted a write, and has not learned that it is decided."""
+    """Return a cluster in which node 2 has accepted a write, but has not learned that the write is committed."""
     cluster = GroupCluster()
     cluster.nodes[leader].groups.groups[GROUP].take_over()
     cluster.world.run(200)
@@ -278,7 +278,7 @@ def test_a_voter_that_lacks_its_log_tail_does_not_count_towards_a_read_quorum():
         assert cluster.client(3).call("GET", "b:x") != b"0"
 
 
-def test_an_orphaned_entry_of_an_abandoned_group_is_not_acknowledged():
+def test_a_write_to_a_leader_that_is_cut_off_while_its_group_is_replaced_is_not_acknowledged():
     cluster = GroupCluster(4, options=NodeOptions(request_timeout_ms=5_000))
     voters, view = (2, 3, 4), cluster.nodes[1].view
     keys = [b"k%d" % number for number in range(200)]
@@ -299,7 +299,7 @@ def test_an_orphaned_entry_of_an_abandoned_group_is_not_acknowledged():
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
-def test_a_deposed_leader_learns_the_outcome_of_entries_that_it_skipped(is_sent):
+def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent):
     cluster = GroupCluster(options=NodeOptions(request_timeout_ms=5_000))
     cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
     client = cluster.client(1)

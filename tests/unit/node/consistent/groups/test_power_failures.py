@@ -22,7 +22,7 @@ def cut_power(cluster, *numbers):
 
 
 def with_a_write_that_only_node_1_keeps(applies_ms=0):
-    """Nodes 1 and 2 acknowledge `b:x` = 1. Node 2 then loses power before it has synced that."""
+    """Return a cluster in which nodes 1 and 2 acknowledged `b:x` = 1, and node 2 then lost it in a power failure."""
     cluster = GroupCluster()
     synced, cluster.engines[2].held_syncs = dict(cluster.engines[2].data), []
     cluster.drops = lambda sender, target, message: target == 3
@@ -148,7 +148,7 @@ def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
     assert "`quorate force --lost n3`" in result.message
 
 
-def test_rebooted_nodes_at_level_10_advise_a_force_that_works():
+def test_the_force_command_that_level_10_nodes_advise_after_power_failures_restores_voting():
     cluster = GroupCluster(level=10)
     cut_power(cluster, 3)
     cluster.world.run(20_000)

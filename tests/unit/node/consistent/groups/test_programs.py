@@ -1,4 +1,4 @@
-"""Whole transactions run at the leader, exactly once, and their replies travel with their entries."""
+"""Whole transactions run at the leader, exactly once, and their replies travel with their log entries."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MOVE = "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 
 def busy_cluster():
-    """Both followers have just answered the leader, and so get early replies."""
+    """Return a cluster whose followers have just answered the leader, which makes them eligible for early replies."""
     cluster = GroupCluster()
     assert cluster.client(1).call("RPUSH", "b:jobs", "a", "b") == 2
     cluster.world.run(120)
@@ -104,7 +104,7 @@ def test_a_large_element_is_popped_once_and_not_kept_in_its_key():
 
 
 @pytest.mark.parametrize("first", ["b:absent", "b:x"])
-def test_a_key_that_a_transaction_only_reads_aborts_no_watch(first):
+def test_a_transaction_that_only_reads_a_key_does_not_abort_a_watch_on_that_key(first):
     cluster = busy_cluster()
     watcher = cluster.client(3)
     watcher.call("WATCH", first)
@@ -150,7 +150,7 @@ def test_a_push_wakes_only_one_of_the_waiting_workers():
     assert workers[1].has_reply()
 
 
-def test_a_push_waits_for_no_worker_if_none_is_still_blocked():
+def test_a_push_sends_no_wakeup_request_after_the_last_blocked_pop_has_timed_out():
     cluster = busy_cluster()
     assert cluster.client(3).call("BLPOP", "b:new", 0.01) is None
     cluster.world.run(10)
@@ -209,7 +209,7 @@ def test_the_replies_to_a_pipelined_transaction_leave_together():
 
 
 @pytest.mark.extended
-def test_a_script_leaves_neither_its_keys_nor_its_session_to_the_garbage_collector():
+def test_a_script_leaves_no_reference_cycles_for_the_garbage_collector():
     cluster = busy_cluster()
     client = cluster.client(2)
     gc.collect()

@@ -1,4 +1,4 @@
-"""A blocked pop waits briefly at the leader, and is served in the entry of the push."""
+"""A blocked pop waits briefly at the leader, and is served in the same log entry as the push that wakes it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_a_push_and_the_blocked_pop_that_it_serves_share_one_log_entry_and_take_
         ("BLMOVE b:jobs c:taken LEFT LEFT 0", "RPUSH b:jobs job", b"job"),
     ],
 )
-def test_each_kind_of_pop_is_served_without_a_watch(pop, push, reply):
+def test_the_leader_serves_every_kind_of_blocked_pop_without_key_watch_messages(pop, push, reply):
     cluster, (worker,) = cluster_with_workers(2, command=pop.split())
     assert cluster.client(1).multi([push.split(), ("INCR", "c:y")]) == [1, 1]
     assert worker.reply() == reply

@@ -94,7 +94,9 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
 
 
 @pytest.mark.slow
-def test_mset_writes_nothing_if_it_loses_every_race_and_del_still_works(cluster: TransactionCluster) -> None:
+def test_an_mset_that_loses_every_race_writes_nothing_and_leaves_its_keys_deletable(
+    cluster: TransactionCluster,
+) -> None:
     client = cluster.client(1)
     client.call(*mset("old"))
     cluster.use_intents(1)  # In one round, an MSET has no race to lose.
@@ -166,7 +168,7 @@ def test_a_long_held_reservation_yields_to_a_waiting_write(
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("reserved_ms", [0, 550])
 def test_long_lived_transaction_intents_yield_to_a_waiting_write(node: int, reserved_ms: int) -> None:
-    """The write may have spent most of its time behind the reservation."""
+    """The write may already have spent most of its timeout waiting for the key's reservation."""
     cluster, results = TransactionCluster(), list[Any]()
     primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]
     found, held = [reserve(cluster, 1, key, 1) for key in KEYS[:2]]

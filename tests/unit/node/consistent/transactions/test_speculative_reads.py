@@ -28,7 +28,7 @@ def appended(cluster):
     return [entry for message in accepts for entry in message.entries if entry.records]
 
 
-def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
+def test_repeating_a_transaction_on_two_keys_takes_three_log_entries_and_no_read() -> None:
     cluster = TransactionCluster()
     cluster.use_intents(1)
     client = cluster.client(1)
@@ -43,7 +43,7 @@ def test_a_repeated_transaction_on_two_keys_takes_three_writes() -> None:
     assert not cluster.pending()
 
 
-def test_repeated_transactions_on_the_same_keys_sync_twice_each_and_keep_one_commit_record() -> None:
+def test_each_repeated_transaction_syncs_twice_and_leaves_one_commit_record() -> None:
     cluster = TransactionCluster()
     cluster.use_intents(1)
     client = cluster.client(1)
@@ -108,7 +108,7 @@ def test_a_transaction_never_returns_an_outdated_local_copy(
 
 
 @pytest.mark.parametrize(("expected", "is_written"), [({7: 1}, False), ({7: 129}, True), ({7: 65, 8: 1}, True)])
-def test_a_transactions_outcome_excludes_a_version_that_could_still_be_decided(
+def test_a_failed_version_check_writes_a_record_if_the_expected_version_could_still_appear(
     expected: dict[int, int], is_written: bool
 ) -> None:
     def value_of(base: Any, actor: int) -> RegisterValue:

@@ -158,7 +158,7 @@ def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pyte
     assert [(key, len(siblings)) for key, (_, siblings) in found] == [(b"large", 0), (b"small", 1)]
 
 
-def test_an_index_query_removes_the_entries_of_expired_keys_until_they_are_written_again() -> None:
+def test_a_query_removes_index_entries_of_expired_keys_and_a_new_write_restores_them() -> None:
     cluster = MembershipCluster(3)
     create(cluster)
     for number, key in enumerate(KEYS):

@@ -512,7 +512,7 @@ def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int)
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("lines", [["MULTI", "INCR b:x", "INCR b:y", "EXEC"], ["MSET b:x 2 b:y 2"], ["RENAME b:x b:y"]])
-def test_a_node_that_may_have_missed_the_conversion_refuses_per_key_writes(lines: list[str]) -> None:
+def test_a_node_refuses_non_atomic_multi_key_writes_while_a_conversion_is_in_progress(lines: list[str]) -> None:
     cluster = converted_cluster()
     cluster.put(1, b"x", b"1")
     cluster.stalled = True

@@ -74,7 +74,7 @@ def test_a_write_survives_while_its_buckets_metadata_is_being_freed(delay_ms: in
     assert found(cluster, b"b", 3) == [b"v"]
 
 
-def test_a_bucket_is_reopened_if_the_member_that_closed_it_dies() -> None:
+def test_a_bucket_accepts_writes_again_if_the_member_that_was_freeing_its_metadata_dies() -> None:
     cluster = cluster_of()
     delete(cluster, b"b")
     until_closed(cluster)

@@ -177,7 +177,7 @@ def test_a_write_survives_if_its_node_is_killed_before_it_detects_the_partition(
 
 
 @pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
-def test_a_write_after_a_bucket_delete_survives_however_uncertain_its_time_is(doubt: str) -> None:
+def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_partitions(doubt: str) -> None:
     cluster = MembershipCluster()
     partition(cluster, 3)
     delete(cluster, b"b")
@@ -219,7 +219,7 @@ def test_writes_with_w_1_in_a_healthy_cluster_keep_their_actor_id() -> None:
     assert len(result.context.clock) == 1 and (Space.META, SPANS_KEY) not in cluster.engines[1].data
 
 
-def test_a_pipelined_get_sees_a_put_that_waits_for_contact_with_peers() -> None:
+def test_a_pipelined_get_sees_the_preceding_put_with_w_1() -> None:
     cluster = MembershipCluster()
     session = session_of(cluster, 1)
     session.connection.data_received(command("KV.PUT", "b:k", "v", "W", 1) + command("GET", "b:k"))

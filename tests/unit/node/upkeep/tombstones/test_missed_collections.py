@@ -120,7 +120,7 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
     assert not any(node.bootstrap.held_back or node.storage.stamps.missed for node in cluster.nodes.values())
 
 
-def test_only_partitions_with_missed_collections_are_held_back() -> None:
+def test_a_restored_node_withholds_only_partitions_where_it_missed_a_tombstone_collection() -> None:
     cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:1])
@@ -132,7 +132,7 @@ def test_only_partitions_with_missed_collections_are_held_back() -> None:
 
 
 @pytest.mark.extended
-def test_while_a_partition_is_held_back_fallbacks_take_its_writes() -> None:
+def test_fallbacks_take_the_writes_of_a_partition_that_a_restored_node_withholds() -> None:
     cluster = cluster_with_data(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
@@ -306,7 +306,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
 
 
 @pytest.mark.slow
-def test_a_restored_peer_learns_of_missed_collections_before_it_spreads_any_data() -> None:
+def test_two_restored_nodes_that_meet_first_do_not_spread_deleted_values() -> None:
     """Two old copies first connect to each other. Then one of them meets an up-to-date node."""
     cluster = cluster_with_data()
     disks = copies(cluster)
@@ -348,7 +348,7 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
     transmit = cluster.transmit
 
     def late(*sent: Any) -> None:
-        """What n1 has learned takes long to reach n2."""
+        """Delay the messages in which n1 sends its collection timestamps to n2."""
         delayed = sent[:2] == (1, 2) and isinstance(sent[2], Introduction | IntroductionReply) and sent[2].state.stamps
         cluster.world.at(late_ms if delayed else 0, lambda: transmit(*sent))
 
@@ -364,7 +364,7 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
 
 
 @pytest.mark.extended
-def test_a_new_disk_adopts_the_collection_timestamps_and_blocks_nothing_once_filled() -> None:
+def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_collections_it_missed() -> None:
     cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED[:5])

@@ -64,7 +64,7 @@ def test_a_record_that_awaits_removal_is_not_proposed_again() -> None:
     assert sum(node.sweep.report()["records_waiting"] for node in cluster.nodes.values()) == 20
 
 
-def test_only_a_key_that_is_written_again_is_dropped_from_its_removal_batch() -> None:
+def test_rewriting_one_key_of_a_removal_batch_keeps_that_key_and_removes_the_others() -> None:
     cluster = expired(20)
     sweep(cluster)
     cluster.put(2, b"00007", b"new")

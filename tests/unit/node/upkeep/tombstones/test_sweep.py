@@ -184,7 +184,7 @@ def test_replicas_with_equal_trees_are_not_asked_about_each_leftover_key(level: 
     assert asked == {HoldsTreesAsk if level == 11 else HoldsAsk}
 
 
-def test_a_leftover_key_that_arrives_after_its_tree_was_confirmed_is_handed_over() -> None:
+def test_a_key_that_reaches_a_former_replica_during_its_cleanup_is_handed_over() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"{k}", b"v", w=3)
     leaver, transmit = cluster.preference_list(b"{k}")[0][2], cluster.transmit
@@ -267,7 +267,7 @@ def test_status_reports_the_progress_of_the_sweep() -> None:
 
 
 @pytest.mark.parametrize("held", [HoldsReply, WriteReply])
-def test_a_leftover_copy_offered_under_one_ring_is_not_dropped_under_the_next(held: type[PeerMessage]) -> None:
+def test_a_former_replica_does_not_drop_a_copy_on_a_confirmation_from_an_older_ring(held: type[PeerMessage]) -> None:
     """Under the next ring, this node may own the record again, and may already count as filled with it."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas, leaver = cluster.preference_list(b"k")[0][:2], cluster.preference_list(b"k")[0][2]

@@ -95,7 +95,7 @@ def test_a_lost_request_or_answer_does_not_count_as_a_confirmation(silent: type[
 
 
 def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
-    """A replica that has missed the delete still holds the value, which is why the proof is needed."""
+    """A replica that has missed the delete still holds the value, which is why every replica must confirm."""
     cluster = SmallCluster(options=OPTIONS)
     first, _, third = cluster.preference_list(b"k")[0]
     cluster.put(first, b"k", b"v")
