@@ -208,7 +208,7 @@ def test_keys_are_found_by_pattern_and_by_their_redis_names(page: Page, client: 
     page.check_conduct(BUSY)
 
 
-def test_a_large_sorted_set_is_ordered_by_score_and_searched(page: Page, client: Any) -> None:
+def test_the_console_orders_a_large_sorted_set_by_score_and_can_search_its_members(page: Page, client: Any) -> None:
     def shows(first: list[str], count: int) -> None:
         def holds() -> bool:
             names = page.texts("#entry-members tbody th")

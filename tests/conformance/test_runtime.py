@@ -200,7 +200,7 @@ def test_a_failing_callback_is_reported_and_the_others_run(turns: LoopRunner, mo
     assert [type(failure["exception"]) for failure in turns.failures] == [KeyError]
 
 
-def test_an_earlier_timer_overtakes_a_later_one(turns: LoopRunner) -> None:
+def test_a_timer_with_a_short_delay_runs_before_one_set_earlier_with_a_long_delay(turns: LoopRunner) -> None:
     turns.scheduler.call_later(60_000, turns.note("never"))
     turns.scheduler.call_later(1, turns.note("soon"))
     turns.run_until_noted("soon")

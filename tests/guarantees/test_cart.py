@@ -69,7 +69,7 @@ def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additi
     assert cluster.do(one, remove.format("milk")) == 1
 
 
-def test_a_removal_keeps_an_item_version_that_only_the_other_side_of_a_partition_holds() -> None:
+def test_hdel_keeps_increments_of_the_field_that_only_the_other_side_of_a_partition_holds() -> None:
     cluster = PartitionedCluster(5, "siblings")
     cluster.do(1, "HINCRBY b:k eggs 2")
     cluster.split(0)

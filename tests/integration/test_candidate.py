@@ -205,7 +205,7 @@ def test_a_joining_node_stops_waiting_when_it_is_refused(
 
 
 @pytest.mark.parametrize("password", ["", "a password of the nodes"])
-def test_a_cluster_with_users_is_not_joined_without_a_password(
+def test_a_node_without_a_password_refuses_to_join_a_cluster_that_has_users(
     run: Callable[[Any], None], tmp_path: Path, password: str
 ) -> None:
     """Without a password, the node would grant full access to every client that reaches it."""

@@ -83,7 +83,9 @@ def test_a_node_with_damaged_records_and_lost_metadata_is_repaired_from_its_peer
         until(lambda: link.command("SET", "decided:0", "n1 votes again"))
 
 
-def test_a_lone_node_keeps_its_other_keys_and_does_not_report_lost_keys_as_absent(make_cluster: MakeCluster) -> None:
+def test_a_damaged_single_node_serves_intact_keys_and_does_not_report_lost_ones_as_absent(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(1)
     store = filled(cluster)
     damage_file(tables(store)[-1], "flip")

@@ -174,7 +174,9 @@ def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
 # Members of newer rings.
 
 
-def test_a_new_member_stays_connected_when_its_ring_arrives(run: Callable[[Any], None]) -> None:
+def test_a_new_member_stays_connected_when_its_peer_receives_the_ring_that_includes_it(
+    run: Callable[[Any], None],
+) -> None:
     async def main() -> None:
         three = members(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
@@ -268,7 +270,7 @@ def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[An
     run(main())
 
 
-def test_an_incoming_connection_cannot_remove_a_member(run: Callable[[Any], None]) -> None:
+def test_a_removal_notice_on_an_incoming_connection_is_ignored(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         both = members()
         peer = Peer(1, both)
@@ -289,7 +291,7 @@ def test_an_incoming_connection_cannot_remove_a_member(run: Callable[[Any], None
     run(main())
 
 
-def test_a_listener_at_a_members_address_cannot_remove_the_nodes_that_dial_it(
+def test_a_node_ignores_an_unproven_removal_notice_from_an_address_that_it_dials(
     run: Callable[[Any], None],
 ) -> None:
     """A refusal without proof of the secret is only logged."""

@@ -275,7 +275,9 @@ def test_importing_from_a_redis_replica_without_its_primary_is_refused(
 
 
 @pytest.mark.needs("openssl")
-def test_tls_errors_name_the_option_that_helps(start_redis: StartRedis, run_import: Import, tmp_path: Path) -> None:
+def test_tls_errors_of_a_redis_import_name_the_option_that_fixes_them(
+    start_redis: StartRedis, run_import: Import, tmp_path: Path
+) -> None:
     certificate, key, port = str(tmp_path / "certificate.pem"), str(tmp_path / "key.pem"), free_ports(1)[0]
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=redis -addext"
     command = [*request.split(), "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate]

@@ -207,7 +207,7 @@ def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
         who_is_lost_need_not_have_heard_of_all,
     ],
 )
-def test_each_check_of_a_voters_remembered_state_is_needed_for_safety(
+def test_the_model_catches_each_planted_bug_in_recovering_from_a_forced_ring(
     monkeypatch: Monkey, plant: Callable[[Monkey], None]
 ) -> None:
     plant(monkeypatch)

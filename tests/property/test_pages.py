@@ -245,7 +245,9 @@ def test_elements_selected_incrementally_equal_those_selected_from_scratch(histo
 
 @examples(10)
 @given(writes, writes, writes | whole_keys)
-def test_a_prepared_page_merge_includes_a_write_that_arrived_meanwhile(first: tuple, long: tuple, other: tuple):
+def test_an_incremental_paged_write_includes_another_write_that_arrived_meanwhile(
+    first: tuple, long: tuple, other: tuple
+):
     pages, rules = PageSet(), Rules()
     base = written(pages, Record({}, []), first, 1, 1, rules)
     incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)

@@ -212,7 +212,7 @@ def proposers_hide_their_attempts(monkeypatch: Monkey) -> None:
 @pytest.mark.parametrize(
     "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, proposers_hide_their_attempts]
 )
-def test_each_condition_for_a_wiped_voter_to_vote_again_is_needed(
+def test_the_model_catches_each_planted_bug_in_a_wiped_voters_recovery(
     monkeypatch: Monkey, plant: Callable[[Monkey], None]
 ) -> None:
     plant(monkeypatch)

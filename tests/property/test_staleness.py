@@ -237,7 +237,7 @@ def test_latency_measurements_are_forgotten_after_two_periods() -> None:
     assert book.measured(9 * age, ()).read_count == 0
 
 
-def test_a_peer_with_few_samples_is_assumed_to_be_like_the_others() -> None:
+def test_a_peer_with_few_latency_samples_gets_the_estimate_of_the_other_peers() -> None:
     book = OneWayLatencies(0.0)
     for _ in range(STALENESS_PEER_SAMPLES_MIN):
         book.observe(2, False, 8.0, 0.0, 1.0)

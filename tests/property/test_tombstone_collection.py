@@ -107,7 +107,7 @@ def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[R
                     assert sibling.time <= latest
 
 
-def test_an_expiry_from_a_slow_clock_does_not_backdate_a_value() -> None:
+def test_an_expiry_time_from_a_slow_clock_counts_as_no_earlier_than_the_write() -> None:
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=7)) == 100
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=700)) == 700
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER

@@ -58,7 +58,7 @@ def test_the_batch_protocol_is_safe_in_a_larger_scenario(scenario):
 
 
 @pytest.mark.parametrize("bug", bugs.BUGS, ids=lambda bug: bug.__name__)
-def test_the_search_catches_a_planted_bug(bug):
+def test_the_batch_model_search_catches_each_planted_bug(bug):
     scenario, problem = CAUGHT[bug]
     with pytest.raises(Violation, match=problem):
         search(scenario, bug())

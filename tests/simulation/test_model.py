@@ -433,7 +433,7 @@ def test_the_model_finds_the_order_of_appends_with_unknown_outcomes() -> None:
         assert allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
 
 
-def test_an_increment_after_a_watch_is_applied_exactly_once() -> None:
+def test_the_model_applies_an_increment_after_a_watch_exactly_once() -> None:
     before = ["1 1-2: SET 5 → 'OK'", "2 3-4: WATCH @1 → 'OK'"]
     assert allowed("siblings", [*before, "2 5-6: INCRBY 1 → 6"], overlaps=False)
     assert not allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
@@ -464,7 +464,7 @@ def test_getex_sets_the_ttl_only_on_the_value_that_it_returns() -> None:
     assert 1005 in ends("SET 7 KEEPTTL", "5")
 
 
-def test_a_ttl_set_after_a_delete_wins_over_a_persist_from_before_it() -> None:
+def test_the_model_lets_a_ttl_set_after_a_delete_win_over_an_earlier_persist() -> None:
     raced = [
         *("1 1-2 eu: SET a → 'OK'", "2 3-4 eu: PERSIST → 0", "2 5-6 eu: DEL → 1", "2 7-8 us: APPEND b → 2"),
         "2 9-10 eu: PEXPIREAT 1000 → 1",
@@ -503,7 +503,7 @@ def test_the_model_forgets_a_key_only_if_all_of_it_has_surely_expired(written_ms
 @pytest.mark.parametrize(
     ("options", "expiry_ms", "may_remain"), [(["IF-LISTED"], 100, True), (["IF-LISTED"], 200, False), ([], 100, False)]
 )
-def test_a_flush_skips_only_keys_that_have_expired_by_some_clock(options, expiry_ms, may_remain):
+def test_the_model_lets_a_flush_skip_only_keys_that_have_expired_on_some_clock(options, expiry_ms, may_remain):
     operation, skewed = partial(Operation, ttls_ms={"key": 0}), Moment(80, 120)
     history = [
         operation((("INCRBY", "key", "1"),), [1], round=1, clock=Moment(1, 2)),

@@ -103,7 +103,7 @@ def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions
     assert run(FIRST_SEED, options).violations == []
 
 
-def test_released_names_of_removed_mutants_still_select_a_mutant() -> None:
+def test_old_names_of_planted_bugs_still_work_as_aliases() -> None:
     assert {alias: find_mutant(alias).name for alias in ALIASES} == ALIASES
     assert not ALIASES.keys() & mutants().keys()
 

@@ -38,7 +38,7 @@ def test_an_acknowledgement_for_an_earlier_incarnation_of_a_node_is_ignored() ->
     assert story.copies(b"b", b"second") == 2
 
 
-def test_a_forward_that_may_have_arrived_is_not_reported_as_not_done() -> None:
+def test_a_forwarded_write_that_may_have_been_applied_is_not_reported_as_not_done() -> None:
     """One replica applies the write, and all its messages are lost. The others refuse, because their disks have not
     reserved epochs yet. One replica's refusal says nothing about another. The test runs three times, so that each
     replica is tried first once."""

@@ -381,7 +381,7 @@ def test_a_damaged_record_does_not_count_as_a_durable_copy() -> None:
     assert lab.may_lose(1), "the hint is a copy"
 
 
-def test_a_write_replaces_values_that_arrived_in_the_same_loop_turn() -> None:
+def test_the_observer_sees_a_value_as_replaced_by_a_write_in_the_same_batch() -> None:
     """Another client's write, and one that overwrites it, reach the disk in one batch. Nothing is lost."""
     final = record({A: 1, B: 1}, sibling(A, 1, b"new"))
     observer = observer_of(final)

@@ -77,7 +77,7 @@ def test_only_faults_that_happened_count_as_injected() -> None:
     assert injected_count({"kill": 2, "kill withheld": 5, "heal": 1, "wipe": 1}) == 3
 
 
-def test_a_coverage_state_is_reached_by_any_of_its_counters() -> None:
+def test_a_coverage_state_counts_as_reached_if_any_of_its_counters_is_nonzero() -> None:
     assert states_of(outcome_of(reached={"forwards_repeated": 2, "forwards_taken_over": 1, "hints_kept": 0})) == {
         "a forward is taken over or repeated": 3
     }

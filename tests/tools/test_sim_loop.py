@@ -73,7 +73,7 @@ def test_a_paused_process_catches_up_in_order() -> None:
     assert ran == [("a", 50_000), ("b", 50_000)]
 
 
-def test_a_scheduled_crash_can_occur_between_two_loop_turns_of_the_same_instant() -> None:
+def test_a_scheduled_crash_can_occur_between_two_callbacks_of_the_same_instant() -> None:
     loop = VirtualLoop()
     process = Process(loop)
     ran: list[str] = []

@@ -65,13 +65,13 @@ def test_an_outdated_replica_forbids_the_removal_of_a_tombstone() -> None:
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
-def test_an_empty_replica_that_never_collected_a_tombstone_forbids_its_removal() -> None:
+def test_removing_a_tombstone_is_a_violation_if_a_replica_never_had_it() -> None:
     world = ThreeReplicas()
     world.known[3] = {}
     assert world.remove(1) == [Check.TOMBSTONES]
 
 
-def test_a_replica_that_just_lost_its_disk_does_not_forbid_the_removal_of_a_tombstone() -> None:
+def test_removing_a_tombstone_is_allowed_if_the_replica_without_it_has_just_lost_its_disk() -> None:
     world = ThreeReplicas()
     world.known[3] = None
     assert world.remove(1) == []

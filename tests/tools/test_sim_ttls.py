@@ -32,7 +32,7 @@ def test_a_ttl_change_lasts_as_long_as_its_value() -> None:
     assert check_lifetimes(history(700, 1), b"other", FIRST) == []
 
 
-def test_the_later_ttl_change_wins_and_of_two_concurrent_ones_the_longer_ttl() -> None:
+def test_the_ttl_check_expects_the_later_change_or_the_longer_of_two_concurrent_ones() -> None:
     once = changed_to(FIRST.siblings[0], 700)
     for standing in (changed_to(once, 100), changed_to(FIRST.siblings[0], 900), changed_to(once, 0)):
         assert check_lifetimes(history(700, 1), KEY, record({A: 1}, standing)) == []

@@ -486,7 +486,7 @@ def test_removed_members_hand_over_values_that_are_older_than_the_grace_period()
         assert cluster.read(1, key) == ([b"v-" + key] if place % 2 else [])
 
 
-def test_absent_removed_members_do_not_keep_tombstones_forever() -> None:
+def test_tombstone_collection_resumes_even_if_removed_members_never_return() -> None:
     cluster = cluster_after_removing_members()
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster, 1, 2)

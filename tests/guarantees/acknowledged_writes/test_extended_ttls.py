@@ -110,7 +110,7 @@ def test_a_set_member_with_an_extended_ttl_outlives_the_value_that_replaced_it(
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_node_expects_delayed_writes_after_a_partition_even_if_it_wrote_nothing(restarts: bool) -> None:
+def test_a_node_remembers_a_partition_even_if_it_wrote_nothing_during_it(restarts: bool) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "SADD b:{k} a")
     cluster.part(cluster.first, cluster.fallback)
@@ -326,7 +326,7 @@ def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeyp
 
 @pytest.mark.extended
 @pytest.mark.parametrize("write", [*WRITES, "KV.PUT @ 1 CTX ?; INCR @"])
-def test_a_delayed_ttl_extension_restores_its_string_although_many_later_ones_have_expired(write):
+def test_a_late_ttl_extension_revives_its_string_even_after_later_values_have_expired(write):
     cluster = two_regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
     cluster.world.run(910)

@@ -372,7 +372,7 @@ def test_a_new_connection_is_not_mistaken_for_a_restored_disk() -> None:
     assert "former_incarnations_found" not in cluster.nodes[2].ports.counters
 
 
-def test_peers_remember_a_nodes_incarnation_across_their_own_restarts() -> None:
+def test_peers_detect_a_restored_disk_even_after_they_have_restarted() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
     for peer in (1, 3):

@@ -229,7 +229,7 @@ def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_replaced_ttl_does_not_apply_to_retained_expired_elements() -> None:
+def test_a_put_with_a_context_gets_its_own_ttl_on_a_key_with_retained_expired_elements() -> None:
     cluster = two_regions()
     prolong(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
@@ -356,7 +356,7 @@ def test_a_counter_that_loses_to_a_later_write_does_not_pass_its_ttl_to_that_wri
 
 
 @pytest.mark.parametrize("renewal", ["INCR @", "GETSET @ 0"])
-def test_writes_renew_the_ttl_of_the_bucket_for_concurrent_increments(renewal: str) -> None:
+def test_a_write_renews_the_bucket_ttl_of_increments_made_across_a_partition(renewal: str) -> None:
     writes = f"wait 6000; {renewal}; wait 6000; GETSET @ 0"
     assert across_a_partition(tagged_cluster("ttl=10"), "INCRBY @ 50", "INCRBY @ 7", writes) == b"7"
 

@@ -100,7 +100,7 @@ def test_a_node_with_a_failed_disk_accepts_writes_again_after_a_restart_on_a_goo
 
 
 @pytest.mark.sources
-def test_a_read_is_answered_although_its_repair_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_succeeds_even_if_its_read_repair_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise StorageError("EIO")
 

@@ -102,7 +102,7 @@ def test_if_all_seeds_are_bad_the_error_names_each_with_its_reason(flavour: str)
         asyncio.run(main(bad))
 
 
-def test_a_permanent_error_is_raised_immediately(flavour: str) -> None:
+def test_a_permanent_connection_error_is_raised_without_waiting_for_the_timeout(flavour: str) -> None:
     async def main(seeds: list[str]) -> None:
         with pytest.raises(CallerError, match=r"Authentication required.*not the client port"):
             async with connected(flavour, ",".join(seeds), timeout_ms=60_000):

@@ -55,7 +55,9 @@ def merged(one_side: str, other_side: str) -> RedisCluster:
 @pytest.mark.extended
 @to_single_values
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", "SADD @ a", "HSET @ f 1"])
-def test_a_later_tombstone_does_not_revive_expired_elements(conflicts: str, addition: str) -> None:
+def test_a_bucket_conversion_does_not_revive_expired_elements_beside_a_later_tombstone(
+    conflicts: str, addition: str
+) -> None:
     cluster = merged("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
     assert cluster.call(cluster.first, on_numbered_key(0, "EXISTS @")) == 0
     convert(cluster, conflicts)
@@ -131,7 +133,7 @@ def partly_expired(
 
 @pytest.mark.extended
 @to_single_values
-def test_a_later_string_does_not_revive_expired_elements(conflicts: str) -> None:
+def test_a_bucket_conversion_does_not_revive_expired_increments_beside_a_later_string(conflicts: str) -> None:
     cluster = with_later_string("INCRBY @ 5")
     assert agreed_reply(cluster, "GET @") == b"1000"
     convert(cluster, conflicts)

@@ -86,7 +86,7 @@ def test_a_hyperloglog_reset_that_races_with_an_add_removes_the_earlier_elements
 
 
 @pytest.mark.parametrize(("end", "first_left"), [(53, 48), (3_000, 0)])
-def test_a_delete_with_a_context_removes_the_elements_that_were_read_or_is_refused(end: int, first_left: int) -> None:
+def test_a_hyperloglog_delete_with_a_context_removes_the_elements_read_or_is_refused(end: int, first_left: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()

@@ -101,7 +101,7 @@ def test_force_recovers_the_cluster_if_the_only_member_that_remembers_a_vote_is_
 
 
 @pytest.mark.extended
-def test_force_recovers_the_cluster_if_most_members_were_restored() -> None:
+def test_force_recovers_the_cluster_if_most_members_were_restored_from_snapshots() -> None:
     """Two of three members were restored, so no member knows what those two may have decided."""
     cluster = SmallCluster(anti_entropy=True)
     snapshots = {number: dict(cluster.engines[number].data) for number in (2, 3)}
@@ -344,7 +344,7 @@ def test_the_tests_catch_a_founder_that_starts_a_new_cluster_after_losing_its_di
         test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(1)
 
 
-def test_a_restored_founder_answers_no_request_before_the_others_have_connected() -> None:
+def test_a_founder_with_an_empty_disk_answers_no_read_before_its_peers_connect() -> None:
     cluster = grown_cluster(1)
     cluster.wipe(1)
     cluster.boot(1)

@@ -168,14 +168,14 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
         ("HSET @ f 1", "HSET @ f 2", b"100", 0),
     ],
 )
-def test_a_write_that_a_concurrent_put_replaces_replies_as_if_it_had_come_first(
+def test_a_write_replaced_by_a_concurrent_put_replies_as_if_it_had_run_before_the_put(
     conflicts: str, before: str, write: str, value: bytes, reply: int
 ) -> None:
     assert reply_to_reset_write(conflicts, before, write, [value]) == reply
 
 
 @always_writable
-def test_a_replaced_write_has_an_unknown_outcome_if_another_write_may_have_preceded_it(conflicts: str) -> None:
+def test_a_write_replaced_by_two_concurrent_puts_has_an_unknown_outcome(conflicts: str) -> None:
     reply = reply_to_reset_write(conflicts, "INCRBY @ 8", "INCR @", [b"100", b"200"])
     assert str(reply).startswith("UNKNOWN")
 
@@ -280,7 +280,7 @@ def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_older_and_later_increme
 
 
 @always_writable
-def test_an_increment_of_a_value_whose_put_is_still_in_flight_survives(conflicts: str) -> None:
+def test_an_increment_of_a_value_survives_while_the_put_of_that_value_is_in_flight(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"101"

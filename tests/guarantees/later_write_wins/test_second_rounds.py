@@ -247,7 +247,9 @@ def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(
 @always_writable
 @pytest.mark.parametrize("mark", ["", " MARKED"])
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_retry_at_another_node_is_not_revived_in_any_message_order(conflicts: str, mark: str, write: str) -> None:
+def test_a_replaced_put_that_is_retried_at_another_node_never_returns_in_any_message_order(
+    conflicts: str, mark: str, write: str
+) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run(PUTS[1], write, PUTS[1] + mark)]
@@ -424,7 +426,7 @@ def test_the_second_round_of_a_put_keeps_an_increment_of_the_puts_value() -> Non
     assert "UNKNOWN" in str(put.replies()[0])
 
 
-def test_a_put_attempt_that_a_long_partition_delays_stays_hidden() -> None:
+def test_a_replaced_put_does_not_return_when_its_other_attempt_arrives_after_a_partition() -> None:
     cluster = SlowLinks("siblings")
     cluster.part(cluster.first, cluster.fallback)
     for node in (cluster.first, cluster.second):

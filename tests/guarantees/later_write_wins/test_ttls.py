@@ -87,7 +87,7 @@ def test_the_later_ttl_change_applies_on_all_replicas() -> None:
     assert values_and_expiries(cluster, 1) == [(b"v", 0)]
 
 
-def test_an_expiry_also_applies_to_a_retried_write() -> None:
+def test_a_ttl_change_expires_both_stored_attempts_of_a_retried_write() -> None:
     """One write has two dots, and neither may outlive the other."""
     cluster = SmallCluster()
     for node in (1, 2):
@@ -113,7 +113,7 @@ def test_a_key_without_a_value_has_no_ttl() -> None:
     assert cluster.bodies(b"k") == before
 
 
-def test_an_expired_value_does_not_reappear_after_its_expiry_record_is_dropped() -> None:
+def test_an_expired_value_does_not_return_through_another_attempt_of_the_same_write() -> None:
     """A write was retried through another coordinator, and got a TTL while its first version was in flight. Readers use
     the second version, and neither may outlive the TTL."""
     late = Sibling(1, 1, 1 << 16, b"v", operation=7)
@@ -230,7 +230,9 @@ def test_the_later_ttl_change_wins_whichever_command_makes_it(
 @always_writable
 @pytest.mark.parametrize("concurrent", ["EXPIRE b:k 3600", "EXPIRE b:k 3600; SET b:k 123 KEEPTTL"])
 @pytest.mark.parametrize("later", ["EXPIRE b:k 600", "EXPIRE b:k 600; SET b:k 124 KEEPTTL"])
-def test_an_edit_with_a_longer_ttl_beats_a_concurrent_ttl_change(conflicts: str, concurrent: str, later: str) -> None:
+def test_the_longer_ttl_wins_between_an_edit_and_a_concurrent_ttl_change(
+    conflicts: str, concurrent: str, later: str
+) -> None:
     cluster = edit_survives(conflicts, "SET b:k 1", "EXPIRE b:k 300", "DEL b:k")
     cluster.call(cluster.first, concurrent)
     cluster.call(cluster.second, later)
@@ -306,7 +308,7 @@ def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflict
 
 @pytest.mark.sources
 @pytest.mark.parametrize("members", [1, 300])
-def test_getex_does_not_change_a_set_that_has_replaced_the_counter_it_read(members: int) -> None:
+def test_getex_sets_no_ttl_if_a_set_replaces_the_counter_between_its_read_and_its_write(members: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, "INCRBY @ 5"))
     added = " ".join(map(str, range(members)))

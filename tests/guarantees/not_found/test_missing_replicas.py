@@ -199,7 +199,7 @@ def test_a_bootstrapping_replica_does_not_count_towards_the_quorum_of_a_delete(c
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("delete", [True, False])
-def test_a_strict_bucket_fails_if_no_reachable_replica_can_confirm_the_result(delete: bool) -> None:
+def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowledged_value(delete: bool) -> None:
     """Node 2 has lost its disk, and node 1, which holds the value, is out of reach of node 3."""
     cluster = SmallCluster(anti_entropy=True)
     configure(cluster, strict="true")
@@ -307,7 +307,7 @@ def test_removing_a_lost_member_lets_an_empty_disk_finish_its_bootstrap() -> Non
 
 
 @pytest.mark.extended
-def test_force_lets_an_empty_disk_bootstrap_if_no_majority_remembers_its_votes() -> None:
+def test_force_lets_an_empty_disk_bootstrap_while_another_of_three_members_is_down() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
     cluster.stock()
     cluster.kill(2)

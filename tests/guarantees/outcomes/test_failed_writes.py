@@ -147,7 +147,9 @@ def set_bucket(cluster: SmallCluster, bucket: bytes, **changes: str) -> None:
 
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("raised_to", ["4", "5"])
-def test_a_put_has_an_unknown_outcome_if_only_new_replicas_could_confirm_it(raised_to: str, delete: bool) -> None:
+def test_a_put_has_an_unknown_outcome_if_only_bootstrapping_replicas_acknowledge_it(
+    raised_to: str, delete: bool
+) -> None:
     cluster, (first, second, third), others = one_copy_out_of_reach()
     cluster.kill(second)
     cluster.join(third)

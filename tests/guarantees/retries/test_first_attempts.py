@@ -98,7 +98,7 @@ def test_the_operation_id_of_a_deleted_write_cannot_be_reused_for_another_write(
 
 
 @pytest.mark.parametrize("later", [None, b"two"])
-def test_a_coordinator_that_missed_the_retry_learns_that_it_was_replaced(later: bytes | None) -> None:
+def test_a_coordinator_that_missed_a_retry_does_not_revive_its_replaced_first_attempt(later: bytes | None) -> None:
     cluster = SmallCluster(5)
     (first, second, third), (fallback, other) = cluster.preference_list(b"k")
     cluster.delay_ms[third] = 50
@@ -197,7 +197,7 @@ def listed(cluster: RedisCluster) -> int:
         ("wait 120000; SET b:{k} new PX 10", ()),
     ],
 )
-def test_a_first_attempt_stays_replaced_once_its_retry_was_replaced(
+def test_a_first_attempt_does_not_return_after_its_retry_was_overwritten(
     conflicts: str, lines: str, left: tuple[bytes, ...]
 ) -> None:
     cluster = after_a_failure(conflicts)
@@ -206,7 +206,7 @@ def test_a_first_attempt_stays_replaced_once_its_retry_was_replaced(
 
 
 @pytest.mark.extended
-def test_a_write_that_merges_retried_siblings_remembers_all_their_operation_ids() -> None:
+def test_deleting_many_retried_siblings_also_removes_their_delayed_first_attempts() -> None:
     cluster = after_a_failure(context=decode_context(""))
     assert len(cluster.values(cluster.second, b"{k}")) == CLIENTS
     assert not isinstance(cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {read_token(cluster)}"), Exception)
@@ -245,7 +245,7 @@ def test_a_first_attempt_stays_replaced_however_long_a_fallback_holds_it() -> No
 
 @pytest.mark.extended
 @pytest.mark.parametrize("line", ["SET b:{k} new", "APPEND b:{k} +", "DEL b:{k}"])
-def test_the_list_of_retries_shrinks_once_all_attempts_have_arrived(line: str) -> None:
+def test_a_keys_list_of_retried_operation_ids_shrinks_once_all_attempts_have_arrived(line: str) -> None:
     cluster = after_a_failure()
     assert values_after_healing(cluster) == {(b"50",)}
     cluster.call(cluster.second, "wait 181000; SET b:{k} early")

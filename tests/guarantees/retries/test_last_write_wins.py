@@ -158,7 +158,7 @@ def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisC
 @pytest.mark.extended
 @pytest.mark.parametrize("winner", ["SET @ 7", "SET @ 7; DEL @"])
 @pytest.mark.parametrize("end", ["SREM @ a", "wait 30000"])
-def test_the_losing_write_is_removed_when_a_set_or_hash_replaces_the_winner(winner: str, end: str) -> None:
+def test_a_write_that_lost_by_timestamp_does_not_return_when_a_set_replaces_the_winner(winner: str, end: str) -> None:
     cluster, first, third = race(winner, third_misses_the_loser=True)
     assert cluster.call(third, on_numbered_key(0, "SADD @x a; SUNIONSTORE @ @x; EXPIRE @ 30")) == 1
     cluster.heal()
@@ -166,7 +166,7 @@ def test_the_losing_write_is_removed_when_a_set_or_hash_replaces_the_winner(winn
     assert cluster.call(first, on_numbered_key(0, f"{end}; EXISTS @")) == 0
 
 
-def test_a_retry_of_the_winning_write_is_not_stored_again() -> None:
+def test_retrying_a_put_that_won_by_timestamp_adds_no_sibling_and_keeps_the_ttl() -> None:
     cluster, first, _ = race()
     assert cluster.call(first, on_numbered_key(0, "EXPIRE @ 500")) == 1
     assert cluster.put(first, RACED_KEY, b"7", operation=26, repeated=True, age_ms=8_200).siblings == 1

@@ -191,7 +191,7 @@ def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, valu
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
-def test_one_surviving_disk_is_enough_to_recognise_a_late_retry(side: str, lost: int) -> None:
+def test_a_late_retry_is_recognised_even_if_only_one_node_that_saw_the_put_is_running(side: str, lost: int) -> None:
     cluster = replaced("siblings", side)
     for node in cluster.near:
         cluster.kill(node)
@@ -201,7 +201,7 @@ def test_one_surviving_disk_is_enough_to_recognise_a_late_retry(side: str, lost:
     assert {tuple(cluster.values(node, KEY)) for node in cluster.running()} == {(b"new",)}
 
 
-def test_replicas_repeat_the_retry_check_until_the_fallbacks_are_back() -> None:
+def test_a_late_retry_stays_hidden_if_all_nodes_restart_before_they_have_checked_it() -> None:
     cluster = replaced("siblings", "fallbacks")
     cluster.heal_until_they_meet()
     for node in cluster.nodes.copy():
@@ -312,7 +312,7 @@ def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_t
     assert cluster.shown_after_heal() == {(b"new",)}
 
 
-def test_increments_on_a_retried_key_do_not_repeat_the_retry_check() -> None:
+def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -> None:
     cluster = PartitionedCluster("lww")
     cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
@@ -333,7 +333,7 @@ def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> No
 
 
 @pytest.mark.slow
-def test_replaced_operations_are_remembered_while_a_hint_holds_the_retry() -> None:
+def test_a_late_retry_stays_hidden_even_if_a_hint_holds_it_for_a_long_time() -> None:
     cluster = PartitionedCluster("siblings", "fallbacks")
     cluster.near, cluster.far = cluster.far, cluster.near
     cluster.put_on_both_sides()

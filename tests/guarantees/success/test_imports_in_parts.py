@@ -30,7 +30,9 @@ def begin(cluster: RedisCluster, key: str, members: int = 200, options: str = ""
 @pytest.mark.slow
 @every_kind
 @pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
-def test_an_imported_part_does_not_outlive_its_key(conflicts: str, ending: str) -> None:
+def test_an_import_part_that_races_with_the_removal_of_its_key_does_not_recreate_it(
+    conflicts: str, ending: str
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(12):
         key = f"b:{{k}}{delay_ms}"

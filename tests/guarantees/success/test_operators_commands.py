@@ -131,7 +131,7 @@ def test_a_plan_reports_a_lost_majority() -> None:
 
 
 @pytest.mark.extended
-def test_a_plan_reports_a_temporary_wait_as_temporary() -> None:
+def test_a_plan_that_waits_for_a_dead_leaving_member_says_how_long_it_will_wait() -> None:
     cluster = MembershipCluster(5)
     cluster.stock()
     cluster.kill(2)

@@ -368,7 +368,7 @@ def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
     assert values(cluster, 1, client.reply()).keys() == {b"x", b"y"}
 
 
-def test_all_parts_of_a_collection_have_one_version_if_a_replica_is_lost_between_them() -> None:
+def test_all_exported_parts_of_a_collection_come_from_one_version_even_if_a_replica_dies() -> None:
     cluster = pair()
     cluster.client(1).call("SADD", "b:set", "old")
     cluster.world.run(2_000)

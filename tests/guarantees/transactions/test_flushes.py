@@ -128,7 +128,7 @@ def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
 
 
 @pytest.mark.usefixtures("both_ways")
-def test_a_flush_with_wildcards_keeps_the_ring_readable_for_the_previous_release(monkeypatch):
+def test_a_wildcard_flush_stores_no_wildcard_in_the_ring_while_an_older_release_runs(monkeypatch):
     cluster = TransactionCluster()
     flusher = client_with(cluster, "app*")
     monkeypatch.setattr(cluster.nodes[2], "level", lambda: LEVEL_0_12 - 1)
@@ -153,7 +153,7 @@ def test_a_flush_is_allowed_first_or_last_in_multi_and_refused_between_writes():
 @pytest.mark.usefixtures("both_ways")
 @pytest.mark.parametrize("step", [COMMIT, APPLY])
 @pytest.mark.parametrize("keys", [["b:x", "redis-db-1:y"], ["redis-db-1:y", "z:x"]], ids=["primary", "intent"])
-def test_flushing_one_database_keeps_an_interrupted_transactions_outcome_in_the_other(step, keys):
+def test_flushing_one_database_does_not_affect_an_interrupted_transaction_in_another(step, keys):
     cluster = TransactionCluster()
     cluster.interrupt(1, step, [["SET", key, "new"] for key in keys])
     client = cluster.client(2)

@@ -137,7 +137,7 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
 @pytest.mark.extended
 @pytest.mark.parametrize("order, pause_ms", [((1, 3), 0), ((1, 3), 6_000), ((3, 1), 6_000)])
 @pytest.mark.parametrize("target", ["b", "c"])
-def test_two_emptied_replicas_of_five_refuse_only_the_keys_that_they_share(
+def test_after_two_of_five_nodes_lose_their_disks_only_keys_stored_on_both_are_refused(
     order: Sequence[int], pause_ms: float, target: str
 ) -> None:
     cluster, credited = torn_among_five(target)
@@ -205,7 +205,7 @@ def held() -> tuple[TransferCluster, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
-def test_replacing_a_blocked_bucket_cannot_be_rolled_back(bucket: bytes) -> None:
+def test_a_bucket_that_was_replaced_after_a_disk_loss_cannot_be_rolled_back(bucket: bytes) -> None:
     cluster, credited = held()
     replace_keys(cluster, bucket)
     restart(cluster, (1, 3))
@@ -326,7 +326,7 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
-def test_a_silent_member_of_another_region_is_assumed_to_have_a_transaction_marker(transaction: bool) -> None:
+def test_a_silent_member_of_another_region_is_assumed_to_have_taken_part_in_transactions(transaction: bool) -> None:
     cluster = TransferCluster(7, ("eu",) * 6 + ("us",))
     for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
         set_bucket(cluster, name, regions=region)

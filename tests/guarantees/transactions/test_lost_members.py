@@ -175,7 +175,7 @@ def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-def test_transaction_markers_survive_a_delete_and_a_restart(damaged: bool) -> None:
+def test_force_still_refuses_a_bucket_with_past_transactions_after_deletes_and_a_restart(damaged: bool) -> None:
     cluster = TransferCluster(3, ("",))
     cluster.transfer()
     assert cluster.do(1, "DEL", "b:x") == cluster.do(1, "DEL", "b:y") == 1
@@ -218,7 +218,7 @@ def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_force_names_all_buckets_once_the_limit_of_transaction_markers_is_exceeded(
+def test_force_refuses_all_buckets_if_too_many_have_had_transactions_to_track_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
@@ -320,7 +320,7 @@ def test_a_returning_member_withholds_buckets_with_transactions_and_hands_over_t
 
 
 @pytest.mark.slow
-def test_the_operator_can_have_withheld_buckets_handed_over_later() -> None:
+def test_a_removed_member_hands_over_its_transactions_once_the_operator_accepts_partial_ones() -> None:
     cluster = after_force()
     cluster.until_steady()
     for _ in range(2):
@@ -362,7 +362,7 @@ def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [MembershipChange("leave", "n1"), MembershipChange("leave", region="eu")])
-def test_nodes_that_leave_cleanly_withhold_no_bucket(change: MembershipChange) -> None:
+def test_a_member_that_leaves_cleanly_hands_over_its_buckets_with_transactions(change: MembershipChange) -> None:
     cluster = TransferCluster(8)
     cluster.transfer()
     cluster.begin(2, change)

@@ -97,7 +97,7 @@ def a_declined_script_holds_back_later_commands():
     assert redis_cluster().client(2).pipeline(declined, ("INCR", "b:x"), declined, ("GET", "b:x")) == [1, 2, 3, b"3"]
 
 
-def test_a_script_that_the_leader_declines_holds_back_later_commands():
+def test_later_pipelined_commands_wait_for_a_script_that_the_leader_declines_to_run():
     a_declined_script_holds_back_later_commands()
 
 
@@ -227,7 +227,7 @@ def test_a_blocked_client_gets_an_element_before_its_producer_can_pop_it():
 
 
 @pytest.mark.parametrize("block", [(), ("BLOCK", 0)])
-def test_a_consumer_group_reads_at_the_leader_and_gets_undelivered_entries_back(block):
+def test_xreadgroup_runs_at_the_leader_and_requeues_entries_that_were_not_delivered(block):
     cluster, read = redis_cluster(), ("XREADGROUP", "GROUP", "g", "ann", "COUNT", 1, *block, "STREAMS", "b:log", ">")
     client = cluster.client(2)
     client.pipeline(("XADD", "b:log", "7-1", "n", 1), ("XGROUP", "CREATE", "b:log", "g", 0))

@@ -104,7 +104,7 @@ def _race(source: str) -> tuple[MembershipCluster, Context]:
 @pytest.mark.every_case
 @pytest.mark.parametrize("source", ["get", "put", "range"])
 @pytest.mark.parametrize("node", [1, 2])
-def test_a_write_keeps_an_unseen_value_that_has_replaced_the_value_that_its_writer_read(source: str, node: int) -> None:
+def test_a_write_with_an_old_context_keeps_a_value_that_it_has_not_seen(source: str, node: int) -> None:
     cluster, context = _race(source)
     assert isinstance(cluster.delete(node, b"k", context), PutResult)
     assert cluster.values(3, b"k", r=3) == [b"slow"]

@@ -182,7 +182,7 @@ def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_re
 
 @pytest.mark.extended
 @always_writable
-def test_a_fallback_accepts_a_context_from_well_after_a_conversion(conflicts: str) -> None:
+def test_a_fallback_accepts_a_context_that_was_read_long_after_a_bucket_conversion(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     call(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)

@@ -157,7 +157,7 @@ def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(con
 
 
 @pytest.mark.extended
-def test_a_copied_key_survives_an_earlier_delete_that_is_still_in_another_region() -> None:
+def test_a_copied_key_survives_an_earlier_delete_that_arrives_late_from_another_region() -> None:
     cluster = two_regions(delay_ms=60)
     cluster.call(1, "KV.BUCKET b conflicts=lww; wait 2000")
     cluster.call(1, on_numbered_key(0, "SET @a x; wait 500; SET @ old; DEL @"))

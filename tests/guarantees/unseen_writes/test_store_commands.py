@@ -270,7 +270,7 @@ def test_a_store_command_keeps_the_writes_of_another_region() -> None:
 
 
 @pytest.mark.extended
-def test_a_store_command_needs_no_other_region() -> None:
+def test_a_store_command_succeeds_while_the_other_region_is_unreachable() -> None:
     cluster = two_regions(delay_ms=60)
     for number, (creation, _, _, _) in enumerate(MERGING):
         cluster.call(1, on_numbered_key(number, creation))
@@ -401,7 +401,7 @@ def test_a_store_command_can_combine_a_conflicts_none_key_with_an_always_writabl
         assert cluster.call(cluster.first, on_numbered_key(delay_ms, read)) == right
 
 
-def test_zunionstore_applies_its_weight_to_a_key_that_is_written_continuously() -> None:
+def test_zunionstore_with_a_weight_completes_on_a_key_that_is_written_continuously() -> None:
     cluster, count = tagged_cluster(), 0
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     writer, storer = [session_at(cluster, node) for node in (cluster.first, cluster.second)]

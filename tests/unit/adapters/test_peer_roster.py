@@ -29,7 +29,7 @@ def test_members_are_admitted_under_their_own_id_only() -> None:
     assert not made.admits(msgspec.structs.replace(MEMBERS[1], id="ab" * 16))
 
 
-def test_a_peer_outside_the_ring_is_admitted_only_with_a_new_number_and_an_id_that_was_never_removed() -> None:
+def test_a_peer_outside_the_ring_is_admitted_only_with_an_unused_number_and_id() -> None:
     made = roster()
     made.change(MEMBERS, gone(5), [])
     assert made.admits(make_member(6))

@@ -95,7 +95,7 @@ def test_the_first_sync_failure_is_permanent(bench: LogSyncFixture) -> None:
     assert bench.disk.begun._value == 1, "no second try"
 
 
-def test_a_failed_write_is_reported_before_a_running_sync(bench: LogSyncFixture) -> None:
+def test_a_write_failure_fails_the_sync_that_is_in_progress(bench: LogSyncFixture) -> None:
     bench.request("a")
     assert bench.disk.begun.acquire(timeout=20)
     bench.syncer.fail(BROKEN)

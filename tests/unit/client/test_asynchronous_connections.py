@@ -336,7 +336,7 @@ def test_one_connection_carries_all_requests_as_long_as_its_replies_arrive(monke
         asyncio.run(main(cluster))
 
 
-def test_a_stalled_connection_is_skipped_for_the_least_busy_other_one() -> None:
+def test_a_request_avoids_a_stalled_connection_and_uses_the_least_busy_other_one() -> None:
     async def main() -> None:
         traffic = Traffic()
         node = StreamNode("127.0.0.1:1")

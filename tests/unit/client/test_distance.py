@@ -90,7 +90,7 @@ def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_un
 
 
 @both
-def test_a_distant_node_gets_the_timeout_minus_the_round_trip(flavour: str) -> None:
+def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(flavour: str) -> None:
     """Otherwise the node might begin a write that the client has given up, and whose retry another node has done."""
 
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
@@ -119,7 +119,7 @@ def test_members_learned_from_a_distant_node_are_suspected_until_they_answer() -
     assert not any(node.suspected for node in far_router(FAR_MS - 1).nodes.values())
 
 
-def test_two_silent_nodes_leave_enough_time_for_a_third_however_far_it_is() -> None:
+def test_a_call_still_has_time_for_a_third_node_after_two_silent_ones_at_any_distance() -> None:
     command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
     for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
         router = far_router(distance_ms)
@@ -148,7 +148,7 @@ def test_a_distant_node_is_not_picked_again_just_because_its_latency_estimate_is
     assert far.distance_ms == 2.0, "a quick reply shows that it has come nearer"
 
 
-def test_probes_get_a_longer_timeout_in_case_the_node_is_distant() -> None:
+def test_the_probe_timeout_grows_while_a_node_stays_suspected() -> None:
     node = Node("127.0.0.1:1")
     patience = []
     for _ in range(9):

@@ -74,7 +74,7 @@ def test_a_node_a_hundred_times_slower_gets_no_requests_however_busy_the_others_
     assert router.pick(router.replicas(b"b", 0)) in fast
 
 
-def test_an_unused_nodes_latency_decays_until_it_is_tried_again() -> None:
+def test_a_slow_node_is_tried_again_after_its_latency_estimate_has_decayed() -> None:
     router = router_of(ring_of([1, 2, 3]))
     slow, *fast = replicas = router.replicas(b"b", 0)
     slow.observe(100.0)

@@ -52,7 +52,7 @@ def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str
     ],
     ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
-def test_an_update_that_cannot_read_writes_nothing_unless_a_sibling_is_safe(
+def test_an_update_whose_read_fails_writes_nothing_unless_its_put_can_only_add_a_sibling(
     properties: dict | None, merge, read_reply: bytes
 ) -> None:
     result, puts = update("async", properties, merge, read_reply)

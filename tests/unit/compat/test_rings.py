@@ -78,7 +78,7 @@ def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level
     assert (metadata.ring.version, metadata.buckets.properties(b"b").ttl) == (version + 1, 0)
 
 
-def test_a_member_that_missed_the_level_raise_sees_no_fork():
+def test_a_member_that_missed_the_feature_level_raise_rejoins_without_a_ring_fork():
     """The other members' ring refers to this member's old ring by its digest from before the migration."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     configure(cluster, b"b", ttl="5")

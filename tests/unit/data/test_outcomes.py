@@ -44,7 +44,7 @@ def contents(client: Client) -> list[Any]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("commands", COMMANDS, ids=lambda commands: commands[0][0])
 @pytest.mark.parametrize("at_leader", [True, False], ids=["at the leader", "optimistic"])
-def test_the_reply_reports_the_true_outcome_whichever_request_fails(
+def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
     commands: list[tuple[Any, ...]], at_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for healthy in count():

@@ -12,7 +12,9 @@ LARGE = 2**60
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize(("add", "element", "read"), [("INCRBY", "b:k", "GET"), ("HINCRBY", "b:k f", "HGET")])
-def test_integers_stay_exact_after_fractions(conflicts: str, add: str, element: str, read: str) -> None:
+def test_large_integer_increments_stay_exact_after_fractional_increments(
+    conflicts: str, add: str, element: str, read: str
+) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, f"{add}FLOAT {element} 0.5; {add}FLOAT {element} 0.5; {add} {element} {LARGE}")
     assert cluster.call(cluster.first, f"{add} {element} 1") == LARGE + 2

@@ -69,7 +69,7 @@ def test_a_watch_fails_exactly_if_a_command_has_changed_the_key() -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_adding_an_existing_element_is_written_if_the_coordinator_has_missed_a_delete(conflicts: str) -> None:
+def test_readding_an_element_is_not_skipped_if_the_coordinator_has_missed_its_delete(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} strict=true ttl=100")
     cluster.call(cluster.first, "PFADD b:k a b c; wait 50; PING")
     context = cluster.context()

@@ -81,7 +81,7 @@ def test_members_on_different_hosts_are_never_mistaken_for_workers_of_one_host()
     assert [name for name, _ in by_host(strangers, lambda one: (one.name, one.host))] == ["10.0.0.1", "10.0.0.2"]
 
 
-def test_hosts_are_told_apart_from_nodes_that_share_a_machine() -> None:
+def test_workers_are_grouped_by_host_but_separate_nodes_on_one_machine_are_not() -> None:
     everybody = [member(7), worker(2, "n1", 2), worker(3, "n2", 1), worker(1, "n1", 1)]
     everybody.append(msgspec.structs.replace(member(8), host=member(7).host))
     found = by_host(everybody, lambda one: (one.name, one.host))

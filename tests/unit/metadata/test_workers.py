@@ -53,7 +53,7 @@ def test_a_single_worker_can_be_named() -> None:
     assert [one["name"] for one in cluster.plan(1, MembershipChange("join", "n9.2"))["joining"]] == ["n9.2"]
 
 
-def test_a_plan_made_before_another_worker_appeared_is_invalid() -> None:
+def test_a_join_plan_is_refused_if_another_worker_of_the_host_has_appeared_since() -> None:
     cluster = with_waiting_host("n9", 4)
     plan = cluster.plan(1, MembershipChange("join", "n9"))
     cluster.wait_to_join(5, name="n9.2", host="h9")

@@ -233,7 +233,7 @@ def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_f
     assert recorded_keys(filled, arn) == ["0"]
 
 
-def test_a_retry_is_refused_if_a_stream_record_from_an_earlier_release_may_be_its_first_attempt(
+def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_attempt(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]

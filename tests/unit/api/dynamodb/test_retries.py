@@ -100,7 +100,9 @@ def test_a_retry_at_another_node_changes_nothing(expression: str, given: Documen
     assert (client.ask("x", 2), cluster.items()) == (200, once)
 
 
-def test_a_retry_is_refused_if_the_record_of_its_first_attempt_may_be_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_is_refused_if_the_completion_record_of_its_first_attempt_may_be_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(retries, "KEPT_BYTES_MAX", 1_000)
     monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 300)
     client = Client(TableCluster(1))

@@ -53,7 +53,7 @@ def test_only_a_new_event_stream_gets_an_http_error_status(monkeypatch: pytest.M
     run(story)
 
 
-def test_an_idle_stream_reads_again_only_when_it_is_woken_or_its_wait_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_event_stream_polls_again_only_when_it_is_woken_or_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(http: Session) -> None:
         cursors, reads = fail_polls(monkeypatch, http, False, False, False), []
 

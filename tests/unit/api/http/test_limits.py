@@ -67,7 +67,7 @@ def test_the_longest_context_token_fits_in_a_header() -> None:
     run(story)
 
 
-def test_a_body_right_after_the_headers_does_not_count_as_headers() -> None:
+def test_a_body_in_the_same_packet_as_the_headers_does_not_count_towards_the_header_limit() -> None:
     async def story(http: Session) -> None:
         body = b"x" * (4 * limits.HTTP_HEAD_BYTES_MAX)
         message = PUT % (KEY.encode(), len(body)) + body

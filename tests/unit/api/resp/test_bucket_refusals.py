@@ -93,13 +93,13 @@ def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is
     assert mixed.call("EXISTS", "aw:ids") == 1
 
 
-def test_a_sort_that_runs_outside_the_transaction_still_runs_in_command_order(mixed):
+def test_a_multi_is_refused_if_a_sort_outside_its_transaction_would_run_out_of_order(mixed):
     sort = "SORT aw:ids BY nosort GET cn:o:*"
     assert "nothing was done" in executed(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
     assert executed(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
 
 
-def test_a_sort_in_a_transaction_runs_after_an_earlier_write_outside_the_transaction(mixed):
+def test_a_sort_in_multi_sees_an_earlier_write_that_runs_outside_the_transaction(mixed):
     assert executed(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
 
 

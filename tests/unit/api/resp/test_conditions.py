@@ -115,7 +115,7 @@ def without_conflicts() -> Session:
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("add", "store"), [("SADD", "SUNIONSTORE"), ("ZADD", "ZUNIONSTORE")])
-def test_storing_a_set_into_itself_loses_no_concurrently_added_member(add: str, store: str) -> None:
+def test_concurrent_unions_into_one_of_their_own_sources_lose_no_member(add: str, store: str) -> None:
     cluster = SmallCluster(defaults=SERIALISED)
     clients = 4 * len(cluster.nodes)
     names = [f"set{number}" for number in range(clients)]

@@ -115,7 +115,7 @@ WRITES = [
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("ttl", [0, 1_000])
-def test_a_transaction_has_the_same_effect_as_its_commands_alone(ttl: int) -> None:
+def test_commands_in_a_transaction_have_the_same_effect_as_when_run_one_by_one(ttl: int) -> None:
     clients = Clients(defaults=BucketProperties(conflicts="none", strict=True, ttl=ttl))
     client = clients.client()
     for first in WRITES:

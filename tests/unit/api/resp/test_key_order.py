@@ -145,7 +145,7 @@ def test_many_pipelined_sets_of_one_key_are_coalesced_into_two_puts() -> None:
     assert [request.value for request in session.store.requests] == [b"0", b"999"]
 
 
-def test_a_coalesced_set_shares_the_failure_of_the_set_that_replaced_it() -> None:
+def test_a_set_coalesced_with_a_later_set_gets_the_same_error_if_their_write_fails() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SET", "k", n) for n in range(3)]))

@@ -63,7 +63,9 @@ def test_a_pop_that_arrives_after_its_client_has_left_removes_nothing(pop: tuple
     assert cluster.client(2).call("LRANGE", KEY, 0, -1) == [b"job"]
 
 
-def test_an_element_is_put_back_after_its_client_got_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_popped_element_is_put_back_if_its_client_was_told_that_the_outcome_is_unknown(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     cluster, worker, outage = begin(ONE_KEY, done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

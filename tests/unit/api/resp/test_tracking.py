@@ -55,7 +55,9 @@ def test_expiries_scripts_flushes_and_bucket_deletes_send_invalidations() -> Non
 
 
 @pytest.mark.parametrize(("mode", "choice", "told"), [("OPTIN", "YES", ["a", "c", "d"]), ("OPTOUT", "NO", ["b", "e"])])
-def test_client_caching_applies_to_the_next_command_or_transaction(mode: str, choice: str, told: list[str]) -> None:
+def test_client_caching_yes_or_no_applies_only_to_the_next_command_or_transaction(
+    mode: str, choice: str, told: list[str]
+) -> None:
     cluster = RedisServers()
     reader, caching = cluster.client(1, f"{ON} {mode}"), f"CLIENT CACHING {choice}"
     reader.send(caching, "GET a", "GET b", caching, "MULTI", "PTTL c", "GET d", "EXEC", "GET e")

@@ -108,7 +108,7 @@ def test_an_export_keeps_its_snapshot_when_a_node_is_briefly_overloaded(monkeypa
     assert scene.export(patience_s=3_600) == {b"x": 100, b"y": 100} and actions.count("OPEN") == 1
 
 
-def test_a_cluster_without_snapshots_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_is_refused_if_the_cluster_cannot_take_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
     scene = SimulatedAccess(monkeypatch)
     monkeypatch.setattr(scene, "call", lambda *_: 0)
     with pytest.raises(Unavailable, match="--accept-partial-transactions"):

@@ -111,7 +111,7 @@ def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[Wo
         host_in(tmp_path, made, new_cluster=True)
 
 
-def test_a_start_that_ended_before_creating_the_cluster_creates_it_when_repeated(
+def test_a_host_start_that_died_before_creating_the_cluster_can_be_repeated(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
     host_in(tmp_path, made, workers=2, new_cluster=True, **listens())

@@ -127,7 +127,7 @@ def test_a_connection_opening_or_closing_clears_the_suspicion() -> None:
     assert detector.view(9, 0.0).state == "down", "of a peer that never was there nothing is known"
 
 
-def test_slowness_is_relative_so_load_on_all_peers_marks_none_as_slow() -> None:
+def test_a_peer_counts_as_slow_only_relative_to_the_other_peers() -> None:
     detector = detector_with(2, 3, 4)
     detector.on_answer(4, 1.0)
     for _ in range(200):

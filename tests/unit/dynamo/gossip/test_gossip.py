@@ -202,7 +202,7 @@ def test_gossip_generations_increase_even_if_the_clock_goes_back(previous: int, 
     assert next_generation(previous, wall_ms) == generation
 
 
-def test_a_wiped_node_with_an_earlier_clock_supersedes_its_earlier_incarnation() -> None:
+def test_gossip_accepts_a_wiped_nodes_new_state_even_if_its_clock_is_behind() -> None:
     cluster = GossipCluster(3)
     old = cluster.nodes[1]
     old.announce(replace(old.own.facts, bootstrapped=(0, 9)))

@@ -47,7 +47,7 @@ def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count()
     assert not cluster.nodes[1].peers.requests.pending
 
 
-def test_a_read_uses_the_retry_budget_later_if_the_hedging_budget_is_empty() -> None:
+def test_a_read_without_hedging_budget_asks_another_replica_later_from_the_retry_budget() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     node = cluster.nodes[1]

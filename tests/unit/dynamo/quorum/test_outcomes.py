@@ -207,7 +207,7 @@ def test_the_python_client_sends_the_age_of_a_retry(waited_ms: int, outcome: str
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
-def test_a_region_without_its_replicas_refuses_removals_or_forwards_them(removal: str) -> None:
+def test_a_region_whose_replicas_are_down_refuses_a_removal_or_forwards_it_to_another(removal: str) -> None:
     cluster = OutcomeCluster(10, "siblings", regions=("eu", "us"))
     placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
     fallback = placement.fallbacks[0]
@@ -383,7 +383,7 @@ def test_a_put_from_the_second_releases_importer_replaces_a_key_with_a_long_hist
 
 
 @pytest.mark.parametrize("mark", ["900@5:1004", "900@5:2"])
-def test_fallbacks_accept_a_retry_within_the_same_call_from_either_client(mark: str) -> None:
+def test_fallbacks_accept_a_clients_immediate_retry_while_all_replicas_are_down(mark: str) -> None:
     cluster = OutcomeCluster(5, "siblings")
     cluster.stop(*cluster.replicas)
     assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)

@@ -51,7 +51,7 @@ def test_each_unreachable_replica_is_replaced_by_the_next_fallback_on_the_ring()
     }
 
 
-def test_an_unreachable_replica_without_a_fallback_adds_no_copy() -> None:
+def test_a_put_plans_one_copy_fewer_if_an_unreachable_replica_has_no_fallback() -> None:
     cluster = SmallCluster(size=3)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
@@ -59,7 +59,7 @@ def test_an_unreachable_replica_without_a_fallback_adds_no_copy() -> None:
     assert (plan.replicas_without_fallback, plan.copies) == ([write_replicas[1]], (2,))
 
 
-def test_a_suspected_replica_is_replaced_if_possible_and_asked_otherwise() -> None:
+def test_a_put_replaces_a_suspected_replica_by_a_fallback_or_else_sends_to_it_anyway() -> None:
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     detector = cluster.nodes[write_replicas[0]].peers.detector

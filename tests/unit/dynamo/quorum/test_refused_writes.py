@@ -60,7 +60,7 @@ def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "missed", "line"), REFUSALS[2:])
-def test_a_write_refused_after_it_was_stored_has_an_unknown_outcome_and_does_not_replace_the_value(
+def test_a_write_found_invalid_only_after_it_was_stored_is_unknown_and_replaces_nothing(
     before: str, missed: str, line: str
 ) -> None:
     cluster = RedisCluster("strict=true")

@@ -104,7 +104,7 @@ def test_an_empty_disk_is_refilled_in_blocks_without_the_usual_repair_delay() ->
 
 
 @pytest.mark.extended
-def test_a_write_that_overtakes_a_block_is_kept_and_a_damaged_record_is_not_sent() -> None:
+def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None:
     cluster = joining()
     damage(cluster, 1, KEYS[0])
     damage(cluster, 2, KEYS[1])
@@ -154,7 +154,7 @@ def test_an_unreadable_record_fails_its_block_but_not_the_other_records() -> Non
     assert list(held(cluster, 1)) == [stored_key(cluster, b"good")]
 
 
-def test_a_block_is_stored_over_a_damaged_table() -> None:
+def test_a_block_of_records_is_stored_even_if_a_local_table_file_is_damaged() -> None:
     cluster = SmallCluster()
 
     def get_many(space: Space, keys: list[bytes]) -> list[bytes | None]:
@@ -195,7 +195,9 @@ def _disk_fails(cluster: SmallCluster) -> None:
 
 
 @pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _turns_out_old, _disk_fails])
-def test_a_block_is_refused_if_conditions_change_while_it_waits(event: Callable[[SmallCluster], None]) -> None:
+def test_a_queued_block_of_records_is_refused_if_the_node_can_no_longer_accept_it(
+    event: Callable[[SmallCluster], None],
+) -> None:
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
     event(cluster)

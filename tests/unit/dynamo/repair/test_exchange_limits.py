@@ -104,7 +104,7 @@ def test_only_partitions_that_a_node_replicates_are_compared() -> None:
         ]
 
 
-def test_a_repair_answer_includes_the_writes_of_its_own_loop_turn() -> None:
+def test_a_repair_answer_includes_records_written_in_the_same_loop_turn() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
     partition = stored_key(cluster, b"k")[1]

@@ -88,7 +88,7 @@ def test_a_restarted_complete_node_serves_immediately() -> None:
     assert filled(cluster, 2)
 
 
-def test_a_peer_that_holds_hints_does_not_count_as_empty() -> None:
+def test_a_bootstrap_does_not_treat_a_peer_that_holds_hints_as_empty() -> None:
     """The hints hold acknowledged writes that exist nowhere else."""
     cluster = SmallCluster(size=4, anti_entropy=True)
     write_replicas, (fallback,) = cluster.preference_list(b"k")

@@ -162,7 +162,7 @@ def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> Non
     assert (bench.store.by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
-def test_hints_for_different_replicas_are_merged_and_use_the_actor_of_one_of_them() -> None:
+def test_a_fallback_merges_its_hints_for_one_key_across_replicas_and_reuses_one_actor_id() -> None:
     """One node has two hints for one key. Each has its own actor, and only the later one covers both."""
     bench = HintStoreFixture()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)

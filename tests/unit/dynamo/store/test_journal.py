@@ -157,7 +157,7 @@ def test_a_start_does_not_read_a_large_backlog_of_hints():
 
 
 @pytest.mark.parametrize("keys", [1_000, pytest.param(10_000, marks=pytest.mark.extended)])
-def test_repair_reads_a_few_records_for_each_missed_write(keys):
+def test_repair_reads_only_a_few_records_per_missed_write_at_any_store_size(keys):
     cluster = filled(keys)
     write(cluster, [1], names(10) + names(10, b"only on 1"), counter=2)
     write(cluster, [2], names(20)[10:] + names(10, b"only on 2"), counter=2)

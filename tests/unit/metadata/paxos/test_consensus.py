@@ -237,7 +237,7 @@ FOREIGN = msgspec.structs.replace(ring(9), cluster_id="d" * 32)
 
 
 @pytest.mark.parametrize("told", [None, ring(1), ring(9, ()), FOREIGN])
-def test_a_refusal_that_claims_a_newer_ring_but_carries_none_counts_as_an_ordinary_refusal(
+def test_a_proposer_treats_an_outdated_refusal_without_a_newer_ring_as_being_outbid(
     told: RingValue | None,
 ) -> None:
     proposer = attempt()
@@ -249,7 +249,7 @@ def test_a_refusal_that_claims_a_newer_ring_but_carries_none_counts_as_an_ordina
 
 
 @pytest.mark.parametrize("told", [ring(1), ring(9, ()), FOREIGN])
-def test_a_recovering_voter_is_sent_only_newer_rings(told: RingValue) -> None:
+def test_voter_recovery_keeps_the_newest_ring_among_its_answers(told: RingValue) -> None:
     recovery = RecoveryRound(1, ring(1), 1)
     recovery.on_answer(2, rc.RecoveryAnswer(ring(1).id, 1, False, ring(5)))
     recovery.on_answer(3, rc.RecoveryAnswer(ring(1).id, 1, False, ring(4)))

@@ -165,7 +165,7 @@ def test_members_that_were_all_restored_in_the_middle_of_a_vote_can_vote_again()
     assert decide(chains, 3, ring(2)) == ring(2)
 
 
-def test_a_voter_in_a_new_cluster_remembers_what_it_accepted() -> None:
+def test_a_wiped_voter_does_not_treat_the_cluster_as_new_if_a_peer_has_accepted_a_vote() -> None:
     chains = founded()
     vote(chains[2], ring(1), Ballot(1, 2), ring(2, body=b"accepted"))
     wiped = chain(1, ring(1), Memory.LOST)

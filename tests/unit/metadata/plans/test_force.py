@@ -84,7 +84,7 @@ def test_a_forced_ring_omits_the_lost_members() -> None:
     assert last.last_number == 5
 
 
-def test_no_node_waits_for_members_that_a_forced_ring_omits() -> None:
+def test_a_forced_plan_advances_without_the_members_that_it_removes() -> None:
     forced, _ = plan_force(ring_of(5, 64), [4, 5], [DEFAULT])
     numbers = (1, 2, 3)
     at = forced.version

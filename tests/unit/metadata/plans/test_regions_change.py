@@ -160,7 +160,7 @@ def test_a_bucket_that_moves_to_another_region_reports_the_move_until_it_is_comp
 
 
 @pytest.mark.extended
-def test_a_lost_region_is_removed_also_if_it_alone_kept_a_bucket() -> None:
+def test_a_lost_region_can_be_removed_even_if_it_was_the_only_one_to_store_a_bucket() -> None:
     cluster = MembershipCluster(9, regions=["eu", "us", "ap"])
     cluster.stock()
     set_bucket(cluster, b"locks", regions="eu")

@@ -76,7 +76,7 @@ def test_the_replica_count_never_drops_automatically() -> None:
     assert through(survivors).buckets.properties(DEFAULTS).n == 3
 
 
-def test_changing_n_r_or_w_needs_a_plan_and_other_properties_need_one_ring_version() -> None:
+def test_changing_n_r_or_w_needs_a_plan_while_other_properties_apply_immediately() -> None:
     present = cluster(3)
     lasting = with_buckets(present, present.buckets.changed(b"a", {"ttl": "9", "conflicts": "lww"}))
     assert lasting.ring.transition is None and lasting.ring.version == 2

@@ -30,7 +30,7 @@ def test_settings_from_the_losing_ring_of_a_fork_are_applied_again(caplog: pytes
     assert not caplog.records
 
 
-def test_a_fork_keeps_one_of_two_conflicting_decisions_and_reports_both(
+def test_a_ring_fork_keeps_one_of_two_conflicting_settings_and_logs_both(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     assert lost_settings(table((b"a", {"ttl": "5"})), table((b"a", {"ttl": "9"}))) == {}

@@ -36,7 +36,7 @@ def put_at(cluster: SmallCluster, node: int, value: bytes) -> Any:
     return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000))
 
 
-def test_disk_copies_from_different_times_are_compared_before_they_vote() -> None:
+def test_disks_copied_at_different_times_are_repaired_against_each_other_before_they_vote() -> None:
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
     cluster.world.run(3_000)
     first, second, third = cluster.preference_list(b"k")[0]

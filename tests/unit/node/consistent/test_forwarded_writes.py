@@ -163,7 +163,7 @@ def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket,
     assert scene.value() == [b"1"]
 
 
-def test_a_refused_retry_also_cancels_the_first_attempt() -> None:
+def test_a_conditional_write_whose_retry_failed_is_not_applied_by_its_late_first_attempt() -> None:
     scene = ForwardingScenario()
     scene.cluster.put(scene.proposer, b"k", b"taken")
     scene.send(PutRequest(b"b", b"k", b"mine", condition=IF_ABSENT))
@@ -188,7 +188,7 @@ def test_a_key_keeps_one_receipt_for_each_forwarding_node_even_after_that_node_r
     assert [len(sender.results) for sender in decode_register(body).senders] == [1]
 
 
-def test_a_paused_leader_is_replaced_for_requests_from_a_non_replica() -> None:
+def test_a_write_from_a_non_replica_succeeds_once_when_the_leader_is_paused() -> None:
     scene = ForwardingScenario(5)
     scene.send(INCREMENT)
     scene.cluster.world.run(500)

@@ -148,7 +148,7 @@ def test_a_deleted_key_is_collected_in_all_regions() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("named", ["eu", "us,ap"])
-def test_a_bucket_that_names_regions_is_stored_nowhere_else(named: str) -> None:
+def test_a_bucket_is_stored_only_in_the_regions_that_its_properties_name(named: str) -> None:
     cluster = cluster_with_values(anti_entropy=True)
     set_bucket(cluster, b"b", regions=named)
     cluster.until_steady()
@@ -241,7 +241,7 @@ def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
-def test_a_second_region_gets_copies_and_can_take_over(bucket: bytes) -> None:
+def test_a_second_region_gets_copies_of_conflicts_none_keys_and_serves_them_after_a_force(bucket: bytes) -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     set_bucket(cluster, bucket, conflicts="none")
     write(cluster, 1, b"first")

@@ -121,7 +121,7 @@ def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
     assert value(cluster, 1) == [b"6"]
 
 
-def test_a_retried_write_has_an_unknown_outcome_if_too_much_was_written_since() -> None:
+def test_a_retry_has_an_unknown_outcome_once_later_writes_have_evicted_its_operation_id() -> None:
     cluster = new_cluster()
     seen = put(cluster, 1, b"5").context
     for number in range(REGISTER_OPERATIONS_MAX):

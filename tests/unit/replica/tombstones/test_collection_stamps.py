@@ -35,7 +35,7 @@ def test_a_restored_store_detects_the_partitions_where_it_missed_a_tombstone_col
     assert not one.missed and one.may_confirm((0,), at(30))
 
 
-def test_an_unfinished_confirmation_does_not_count_as_a_missed_collection() -> None:
+def test_a_tombstone_collection_that_was_confirmed_but_never_ran_does_not_count_as_missed() -> None:
     one, other = CollectionStamps({}), CollectionStamps({})
     one.confirm((0,), at(10))
     assert other.merge_peer_stamps(one.stamps, 2) == [] and not other.missed

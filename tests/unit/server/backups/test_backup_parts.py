@@ -151,7 +151,7 @@ def test_a_damaged_list_of_files_is_refused(node: Node) -> None:
     assert node.back_up(IDS[1]).copied_bytes > 0, "the next one goes without it"
 
 
-def test_old_backups_are_removed_with_the_parts_of_nodes_that_have_left(node: Node) -> None:
+def test_pruning_old_backups_also_removes_the_parts_of_nodes_that_have_left(node: Node) -> None:
     for backup_id in IDS:
         node.back_up(backup_id)
     (node.folder / IDS[0] / "n9").mkdir()

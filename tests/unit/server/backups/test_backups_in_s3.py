@@ -224,7 +224,7 @@ def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeyp
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
 
 
-def test_only_redundant_backup_parts_are_skipped_for_lack_of_space(store, tmp_path):
+def test_only_redundant_backup_parts_are_skipped_when_there_is_too_little_space(store, tmp_path):
     for number in (1, 2, 3):
         node = Node(tmp_path, number, 3)
         node.s3 = store

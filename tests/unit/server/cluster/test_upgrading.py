@@ -216,7 +216,7 @@ def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured
     assert files_of(path) == before
 
 
-def test_the_shared_file_of_an_upgraded_cluster_follows_a_rotation(tmp_path):
+def test_a_secret_rotation_updates_the_cluster_file_of_an_upgraded_cluster(tmp_path):
     shared = format_1.directory(tmp_path / "n1", CONTENT) / "cluster.json"
     rotated = msgspec.structs.replace(read_cluster_file(shared), secret="01" * 16, membership_key="02" * 32)
     keep_secret(shared, rotated)

@@ -106,7 +106,7 @@ def test_a_new_cluster_is_created_only_once(tmp_path: Path) -> None:
             load_configuration(None, {"new_cluster": True, **other})
 
 
-def test_a_cluster_file_makes_a_node_a_member_by_its_name(tmp_path: Path) -> None:
+def test_a_node_becomes_the_member_that_has_its_name_in_the_cluster_file(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     directory = DataDirectory.open(tmp_path / "n2")
     standing = begin(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)

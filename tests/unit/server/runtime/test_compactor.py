@@ -115,7 +115,7 @@ def test_a_compaction_without_room_is_refused(
     engine.write([(Space.DATA, b"still", b"writable")])
 
 
-def test_space_that_a_compaction_did_not_free_does_not_trigger_another() -> None:
+def test_a_compaction_that_frees_no_space_is_not_repeated() -> None:
     policy, usage = CompactionPolicy(), Usage(table_bytes=500 * MIB, entries=1_000)
     policy.on_sweep(MIB, usage)
     assert policy.is_due(usage)

@@ -29,7 +29,7 @@ def with_counters_of_the_second_replica() -> OutcomeCluster:
 
 
 @pytest.mark.extended
-def test_a_hash_with_many_counters_of_another_node_expires_and_moves() -> None:
+def test_a_hash_with_many_counters_from_another_node_can_be_given_a_ttl_and_renamed() -> None:
     cluster = with_counters_of_the_second_replica()
     lines = ("EXPIRE b:k 100", "RENAME b:k b:new", "HLEN b:new", "EXISTS b:k")
     assert [cluster.do(cluster.replicas[0], line) for line in lines] == [1, b"OK", len(FIELDS), 0]

@@ -244,7 +244,7 @@ def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_s
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_put_whose_coordinator_missed_a_collection_finds_its_counters_in_steps(pages_per_turn: Longest):
+def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_turn(pages_per_turn: Longest):
     cluster = cluster_of("siblings", fanout=4)
     cluster.kill(3)
     redis = client(cluster, 1)
@@ -263,7 +263,7 @@ def test_a_put_whose_coordinator_missed_a_collection_finds_its_counters_in_steps
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_second_round_finds_the_surviving_members_in_steps(pages_per_turn: Longest):
+def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_loop_turn(pages_per_turn: Longest):
     cluster = cluster_of("siblings", fanout=4)
     redis, coordinator = client(cluster, 1), cluster.nodes[1].coordinator
     assert isinstance(coordinated(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)

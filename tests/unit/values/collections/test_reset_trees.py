@@ -95,7 +95,7 @@ def test_a_concurrent_ttl_extension_keeps_the_full_scores_of_a_sorted_set():
 
 
 @pytest.mark.slow
-def test_reset_markers_move_with_their_record_and_survive_page_removal():
+def test_reset_markers_survive_rebalancing_and_page_garbage_collection():
     cluster, first, second = leaderboard()
     do(cluster, first, "DEL")
     heir = cluster.preference_list(b"k")[1][0]

@@ -43,7 +43,7 @@ def test_a_put_replaces_what_its_context_covers_and_nothing_else() -> None:
         check(record)
 
 
-def test_the_context_of_a_put_covers_all_that_its_writer_had_seen() -> None:
+def test_the_context_returned_by_a_put_covers_the_put_and_all_that_its_writer_had_seen() -> None:
     first = put(put(None, EMPTY_CONTEXT, B, 9), EMPTY_CONTEXT, A, 10)
     assert [sibling.dot for sibling in first.siblings] == [(A, 1), (B, 1)]
     assert context_after(first, {B: 1}, first.siblings[0], 0).clock == {A: 1, B: 1}

@@ -59,7 +59,7 @@ def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
     assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"4111-1111"]
 
 
-def test_a_ring_from_an_unknown_peer_is_not_trusted_while_members_can_confirm_it() -> None:
+def test_a_ring_from_an_unknown_peer_is_ignored_while_known_members_are_reachable() -> None:
     cluster = ClusterWithIntruder()
     cluster.connect_intruder()
     forged = cluster.forged()

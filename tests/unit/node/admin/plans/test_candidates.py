@@ -122,7 +122,7 @@ def test_a_members_identity_is_not_restored_during_a_network_partition() -> None
     assert ask_for_identity(cluster, "n4").returns_as == cluster.own[4].id
 
 
-def test_a_member_that_still_asks_to_join_gets_the_ring_and_is_not_recorded() -> None:
+def test_a_member_that_asks_to_join_again_is_not_listed_as_waiting() -> None:
     cluster = MembershipCluster(3)
     assert ask(cluster, candidacy(2)).refused == ""
     assert waiting(cluster) == []

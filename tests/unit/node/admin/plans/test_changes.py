@@ -138,8 +138,8 @@ def test_an_invalid_weight_is_refused_with_the_reason(weight: int) -> None:
         assert isinstance(result, Failure) and result.kind == "caller" and "from 1 to 1000" in result.message
 
 
-def test_a_weight_that_moves_no_replica_takes_one_ring_version() -> None:
-    """With three members, each stores every partition, whoever owns it."""
+def test_a_weight_change_that_moves_no_replica_needs_no_stages() -> None:
+    """A single member stores every partition, whatever its weight."""
     cluster = MembershipCluster(1)
     cluster.begin(1, MembershipChange("weight", "n1", weight=2))
     ring = cluster.nodes[1].ring()

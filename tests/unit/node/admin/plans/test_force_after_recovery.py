@@ -67,7 +67,7 @@ def test_a_cluster_that_was_never_wiped_survives_a_force(size: int, lost: tuple[
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("decisions_after", [0, 1])
-def test_survivors_that_were_wiped_once_survive_a_force(decisions_after: int) -> None:
+def test_force_works_if_the_surviving_members_were_once_wiped_and_have_recovered(decisions_after: int) -> None:
     cluster = MembershipCluster(7)
     change(cluster, 1)
     for number in (2, 3):
@@ -92,7 +92,7 @@ def test_several_forces_in_a_row_succeed() -> None:
     assert cluster.ring_now().version > 3 * FORCED_VERSIONS
 
 
-def test_members_can_learn_of_two_forced_rings_at_once() -> None:
+def test_members_that_missed_two_forced_rings_catch_up_with_the_latest() -> None:
     cluster = MembershipCluster(5)
     change(cluster, 1)
     for number in (4, 5):

@@ -261,7 +261,7 @@ def test_a_restarted_node_still_hands_over_partitions_that_it_no_longer_owns() -
 
 
 @pytest.mark.slow
-def test_a_newcomer_that_is_cut_off_from_the_data_does_not_block_the_others() -> None:
+def test_a_new_replica_that_cannot_reach_its_sources_does_not_block_the_plan() -> None:
     cluster = MembershipCluster(6, regions=["eu", "us"])
     set_bucket(cluster, b"b", regions="eu")
     cluster.until_steady()

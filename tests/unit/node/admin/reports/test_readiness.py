@@ -90,7 +90,7 @@ def test_a_node_that_is_cut_off_is_not_ready() -> None:
     assert ready(cluster) == [1, 2, 3]
 
 
-def test_half_of_a_cluster_is_ready_for_the_partitions_that_it_can_serve() -> None:
+def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
     cluster = SmallCluster(size=6)
     for one in (1, 2, 3):
         for other in (4, 5, 6):

@@ -234,7 +234,7 @@ def test_a_delete_with_a_context_resets_the_counters_of_a_collection(conflicts: 
 @pytest.mark.parametrize(
     ("missed", "deleted", "left"), [("KV.DEL b:k", 0, b"new"), ("SET b:k gone PX 1; wait 10; PING", 1, None)]
 )
-def test_a_delete_that_replies_0_has_not_removed_a_concurrent_put(
+def test_a_del_that_replies_0_does_not_remove_a_concurrent_put(
     conflicts: str, missed: str, deleted: int, left: bytes | None
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}", "strict=true")

@@ -141,7 +141,9 @@ def test_racing_pops_and_range_removals_stay_exact_on_a_healthy_cluster() -> Non
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("creation", "other"), [("SET b:{k} 1", "APPEND b:{k} 2"), ("INCR b:{k}", "EXPIRE b:{k} 100")])
-def test_a_move_neither_duplicates_a_value_nor_misses_a_ttl_change(creation: str, other: str) -> None:
+def test_a_rename_that_races_with_an_append_or_ttl_change_loses_and_duplicates_nothing(
+    creation: str, other: str
+) -> None:
     cluster = tagged_cluster()
     for delay_ms in range(0, 20, 2):
         cluster.call(cluster.first, creation)

@@ -100,7 +100,9 @@ def test_a_pop_learns_its_outcome_regardless_of_when_a_fault_begins(
         ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
     ],
 )
-def test_a_pop_gets_only_data_that_no_other_client_got(conflicts, creation, take, meanwhile, wanted) -> None:
+def test_a_pop_in_doubt_returns_only_data_that_no_other_client_has_popped(
+    conflicts, creation, take, meanwhile, wanted
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
     client = left_in_doubt(cluster, take)
@@ -132,7 +134,7 @@ def test_getdels_in_two_regions_return_each_increment_once() -> None:
 
 
 @pytest.mark.extended
-def test_a_multi_member_pop_gets_the_members_that_another_pop_left() -> None:
+def test_two_concurrent_multi_member_pops_get_disjoint_members() -> None:
     cluster, members = tagged_cluster(), sorted(b"m%d" % number for number in range(3_000))
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}; wait 100; PING"))
     cut_between_coordinators(cluster)
@@ -258,7 +260,7 @@ def test_a_lost_reply_does_not_lose_the_value() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(("creation", "take", "wanted"), TAKES)
-def test_data_that_only_the_coordinator_held_does_not_reappear_when_it_returns(creation, take, wanted) -> None:
+def test_a_popped_value_that_only_its_coordinator_held_does_not_return_with_that_node(creation, take, wanted) -> None:
     cluster = tagged_cluster("w=1")
     end = drop(cluster, lambda sender, target, message: isinstance(message, (Write, WriteBatch)))
     cluster.call(cluster.first, on_key(creation))

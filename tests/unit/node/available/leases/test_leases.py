@@ -111,7 +111,7 @@ def test_pops_at_two_coordinators_return_a_value_once(
 
 
 @pytest.mark.extended
-def test_a_move_blocks_writes_at_another_coordinator(cluster: RedisCluster) -> None:
+def test_a_rename_and_a_getdel_at_different_coordinators_never_both_get_the_value(cluster: RedisCluster) -> None:
     cut_between_coordinators(cluster)
     for delay_ms in range(0, 16, 2):
         cluster.call(cluster.first, "DEL b:{k}to; SET b:{k} a")
@@ -166,7 +166,9 @@ def test_acquiring_a_lease_makes_a_separate_read_unnecessary(cluster: RedisClust
     assert not any(isinstance(message, Read) for _, _, message in cluster.sent)
 
 
-def test_a_minority_partition_refuses_only_the_edits_that_would_be_lost(cluster: RedisCluster) -> None:
+def test_the_minority_side_of_a_partition_refuses_string_edits_and_accepts_mergeable_writes(
+    cluster: RedisCluster,
+) -> None:
     cluster.call(cluster.first, "SET b:{k} a; SADD b:{k}set m")
     cluster.part(cluster.first, cluster.fallback)
     lines = [
@@ -189,7 +191,9 @@ def test_a_minority_partition_refuses_only_the_edits_that_would_be_lost(cluster:
 @pytest.mark.parametrize(
     ("change", "changed", "ttl_s"), [("EXPIRE @ 100", 1, 100), ("PERSIST @", 1, -1), ("GETEX @ EX 100", b"a", 100)]
 )
-def test_a_rename_keeps_each_acknowledged_ttl(cluster: RedisCluster, change: str, changed: Any, ttl_s: int) -> None:
+def test_a_rename_keeps_a_concurrent_ttl_change_that_was_acknowledged(
+    cluster: RedisCluster, change: str, changed: Any, ttl_s: int
+) -> None:
     seen = set()
     for node in (cluster.first, cluster.second, cluster.fallback):
         for delay_ms in range(0, 26, 2):
@@ -263,7 +267,7 @@ def test_a_rename_keeps_a_ttl_set_concurrently_through_a_region_that_does_not_st
 
 
 @pytest.mark.extended
-def test_another_region_changes_ttls_while_a_replica_is_down() -> None:
+def test_a_region_that_does_not_store_a_key_can_change_its_ttl_while_a_replica_is_down() -> None:
     cluster = stored_in_one_of_two_regions()
     cluster.kill(cluster.first)
     cluster.call(2, "SET b:{k} a; HSET b:{k}h f v")

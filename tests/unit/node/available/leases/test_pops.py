@@ -85,7 +85,7 @@ def test_pops_in_different_regions_return_a_value_once(creation: str, take: str,
 
 
 @pytest.mark.slow
-def test_a_client_in_another_region_pops_its_own_write_and_sees_it_gone() -> None:
+def test_a_client_in_another_region_can_pop_its_own_write_and_then_finds_it_gone() -> None:
     cluster = Regions("conflicts=lww")
     for creation, take, value in TAKES:
         assert cluster.call(3, on_key(f"DEL @to; {creation}; {take}")) == value
@@ -130,7 +130,7 @@ def test_a_pop_waits_until_the_first_region_has_stored_it() -> None:
 
 
 @pytest.mark.slow
-def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer() -> None:
+def test_workers_in_all_regions_get_each_job_once_without_delaying_producers() -> None:
     cluster = Regions()
     cluster.call(1, on_key("ZADD @ " + " ".join(f"{job} {job}" for job in range(100)) + "; wait 500; PING"))
     workers = {node: send(cluster, node, on_key("ZPOPMIN @")) for node in cluster.nodes}
@@ -148,7 +148,7 @@ def test_busy_workers_in_all_regions_get_each_job_once_and_hold_up_no_producer()
     assert len(set(found)) == len(found) and all(jobs.values())
 
 
-def test_a_pop_from_another_region_requests_only_one_lease() -> None:
+def test_a_getdel_requests_only_one_lease() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ a; wait 10; PING"))
     cluster.sent.clear()
@@ -157,7 +157,7 @@ def test_a_pop_from_another_region_requests_only_one_lease() -> None:
 
 
 @pytest.mark.slow
-def test_pops_stay_exclusive_while_another_region_takes_over_their_ordering() -> None:
+def test_no_element_is_popped_twice_while_another_region_takes_over_ordering_pops() -> None:
     cluster = Regions()
     cluster.call(1, on_key("SADD @ " + " ".join(map(str, range(40))) + "; wait 500; PING"))
     sent = [(300 * step, 1 + step % 9, on_key("SPOP @")) for step in range(30)]
@@ -178,7 +178,7 @@ def writes_into_us(sender: int, target: int, message: PeerMessage) -> bool:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("before", "after"), [("", "leave eu"), ("regions=eu,us", "regions=us,ap")])
 @pytest.mark.parametrize("origin_node", [EU[0], AP[0]])
-def test_a_region_learns_of_all_pops_before_it_takes_over_their_ordering(
+def test_a_region_that_takes_over_ordering_pops_first_learns_of_all_earlier_pops(
     before: str, after: str, origin_node: int
 ) -> None:
     cluster = Regions(*before.split())

@@ -47,7 +47,7 @@ def test_an_increment_that_needs_a_second_round_keeps_its_coordinators_earlier_i
     assert_equal_copies(cluster)
 
 
-def test_a_second_round_that_refuses_a_change_keeps_the_old_value() -> None:
+def test_a_conditional_write_that_fails_in_its_second_round_keeps_the_old_value() -> None:
     cluster = SmallCluster()
     change(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(3.0)))
     write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
@@ -122,7 +122,7 @@ def test_an_increment_is_kept_if_it_reaches_a_replica_before_the_put_that_it_bui
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
-def test_an_increment_counts_if_the_value_is_rewritten_at_the_same_time(gap_ms: int) -> None:
+def test_an_increment_survives_a_concurrent_put_that_is_rewritten_with_a_later_timestamp(gap_ms: int) -> None:
     """Node 1 has missed a value from a clock that is ahead, so its SET is rewritten with a later timestamp."""
     cluster = SmallCluster()
     cluster.ports[2].skew_ms = 1_000

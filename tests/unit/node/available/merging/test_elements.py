@@ -165,7 +165,7 @@ def test_a_collection_expires_as_a_whole_and_can_then_be_recreated() -> None:
 
 
 @pytest.mark.parametrize("behind", [1, 2, 3])
-def test_a_coordinator_that_missed_a_write_answers_from_the_other_replicas(behind: int) -> None:
+def test_a_coordinator_that_missed_a_write_still_replies_from_the_current_value(behind: int) -> None:
     """Each of the three replicas coordinates in its turn; one of them was cut off before."""
     cluster = SmallCluster()
     change(cluster, 1, add(b"old"), add(b"kept"))

@@ -108,7 +108,7 @@ def test_increments_between_the_rounds_of_a_put_do_not_revive_reset_counts(conti
     assert [do(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
 
 
-def test_a_put_resets_the_differing_counter_trees_of_two_replicas():
+def test_a_delete_resets_the_counters_of_both_replicas_when_their_trees_differ():
     cluster, first, second, third = missed(size=3)
     cluster.cut(first, second)
     for node in (first, second):

@@ -111,7 +111,7 @@ def test_a_cut_off_coordinator_accepts_the_context_of_its_own_read(commands: str
 
 
 @each_hash
-def test_subtracting_the_value_that_was_read_keeps_later_increments(commands: str) -> None:
+def test_subtracting_a_counters_read_value_instead_of_deleting_it_keeps_later_increments(commands: str) -> None:
     cluster = RedisCluster()
     context = read_context(cluster, commands)
     assert "HINCRBY" in str(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"))

@@ -48,7 +48,7 @@ def test_counter_resets_in_different_regions_return_each_increment_once(conflict
 @pytest.mark.slow
 @pytest.mark.parametrize("rival", ["GETDEL @", "RENAME @ @to"])
 @pytest.mark.parametrize(("drainer", "other"), [(1, 2), (2, 1), (2, 3), (3, 2)])
-def test_a_read_and_reset_excludes_other_commands_that_consume_increments(rival: str, drainer: int, other: int) -> None:
+def test_getset_and_a_competing_command_never_return_the_same_increment(rival: str, drainer: int, other: int) -> None:
     cluster = Regions()
     for drain_ms, rival_ms in ((0, 0), (0, 30), (30, 0), (150, 0)):
         cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
@@ -107,7 +107,7 @@ def test_getset_on_a_counter_is_refused_if_it_cannot_read_a_majority() -> None:
 
 
 @pytest.mark.extended
-def test_a_cut_off_region_refuses_a_read_and_reset_but_accepts_a_plain_set() -> None:
+def test_a_cut_off_region_refuses_getset_on_a_counter_but_accepts_a_plain_set() -> None:
     cluster = Regions()
     cluster.call(1, on_key("INCRBY @ 50; wait 500; PING"))
     cluster.part(*US)
@@ -172,7 +172,7 @@ def test_getset_and_a_getdel_in_doubt_return_each_increment_once() -> None:
 
 
 @pytest.mark.extended
-def test_a_read_and_reset_has_an_unknown_outcome_until_the_ordering_region_has_stored_it() -> None:
+def test_getset_on_a_counter_is_unknown_until_the_region_that_orders_it_has_stored_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("INCRBY @ 5; wait 500; PING"))
     cluster.world.at(200, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

@@ -37,7 +37,7 @@ def test_a_queued_write_is_answered_within_its_own_time_limit() -> None:
     assert len(answers) == 4
 
 
-def test_a_waiting_write_does_not_begin_after_a_pause_beyond_its_time_limit() -> None:
+def test_a_queued_write_is_not_started_after_a_stall_has_used_up_its_time_limit() -> None:
     cluster = SmallCluster()
     change(cluster, 1, increment(0), key=b"c")
     answers: list[Any] = []
@@ -103,7 +103,7 @@ def test_a_write_that_changes_nothing_is_acknowledged_only_once_w_nodes_hold_the
     assert bodies.count(bodies[0]) >= w
 
 
-def test_a_fast_clock_does_not_reorder_an_earlier_value_after_a_later_one() -> None:
+def test_a_write_from_a_fast_clock_still_blocks_a_later_write_if_absent() -> None:
     cluster = SmallCluster()
     change(cluster, 1, field(b"other", b""))
     cluster.ports[2].skew_ms = 500

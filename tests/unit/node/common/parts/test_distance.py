@@ -111,7 +111,7 @@ def test_a_shorter_round_trip_is_noticed_immediately_and_a_longer_one_after_a_wh
     assert (detector.slow, detector.suspects, detector.farther) == ({}, {}, {4: 1})
 
 
-def test_the_distance_of_a_peer_without_traffic_is_kept_and_probed() -> None:
+def test_an_idle_distant_peer_keeps_its_measured_distance_and_is_probed() -> None:
     detector = detector_at(FAR_AWAY)
     probed = [detector.due_probes(now_ms) for now_ms in (DISTANT_PROBE_INTERVAL_MS - 1, DISTANT_PROBE_INTERVAL_MS)]
     assert probed == [[], [4, 5, 6, 7, 8, 9]], "reads avoid them"
@@ -258,7 +258,7 @@ def test_all_nodes_forward_a_put_to_the_same_replica_wherever_they_are() -> None
     assert len(proposers) == 1
 
 
-def test_changes_of_a_key_go_through_one_replica_even_if_it_is_distant() -> None:
+def test_increments_of_a_key_all_go_through_its_first_replica_even_if_it_is_distant() -> None:
     """Otherwise two clients could get the same result from an increment."""
     first = SmallCluster().preference_list(b"k")[0][0]
     cluster = far_apart({1: "eu", 2: "eu", 3: "eu"} | {first: "us"})

@@ -22,7 +22,7 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 # --- detecting silence ---
 
 
-def test_a_peer_counts_as_silent_after_a_while_unless_it_is_always_that_slow() -> None:
+def test_a_peer_counts_as_silent_only_after_a_gap_well_above_its_usual_latency() -> None:
     silence = Silence()
     assert silence.update({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
     assert silence.update({2: SILENT_MS}, {2: SILENT_MS / SILENCE_FACTOR + 1}, 4, 1_000.0) == []
@@ -279,7 +279,7 @@ def test_probes_make_a_silent_peer_suspected_even_if_the_only_traffic_is_reads()
     assert (detector.silent, detector.suspects) == ({}, {})
 
 
-def test_a_late_loop_turn_marks_no_peer_as_silent() -> None:
+def test_a_stall_of_the_local_event_loop_marks_no_peer_as_silent() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.world.run(1_000)

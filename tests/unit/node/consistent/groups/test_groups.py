@@ -212,7 +212,7 @@ def test_requests_that_wait_for_a_takeover_count_towards_the_admission_limit():
 
 
 @pytest.mark.parametrize("heals", [False, True])
-def test_a_leader_sees_a_restore_that_it_has_missed(heals):
+def test_a_leader_serves_restored_data_even_if_it_was_cut_off_during_the_restore(heals):
     cluster = GroupCluster()
     backed_up = GroupCluster()
     backed_up.client(1).call("SET", "b:n", 100)
@@ -229,7 +229,7 @@ def test_a_leader_sees_a_restore_that_it_has_missed(heals):
 
 
 @pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
-def test_a_restore_through_a_non_voter_reaches_every_leader(missed):
+def test_a_restore_through_a_non_replica_is_visible_even_if_it_missed_one_voter(missed):
     cluster, backed_up = GroupCluster(4), GroupCluster()
     backed_up.client(1).call("SET", "b:n", 100)
     backed_up.world.run(500)
@@ -313,7 +313,7 @@ def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent)
     assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
 
 
-def test_a_write_to_a_concurrently_deleted_bucket_is_acknowledged_only_if_it_is_readable_afterwards():
+def test_a_write_that_races_with_a_bucket_delete_is_acknowledged_only_if_it_survives():
     cluster = GroupCluster()
     cluster.drops = lambda sender, target, message: target == 1
     cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)

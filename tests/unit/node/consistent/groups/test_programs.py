@@ -43,7 +43,7 @@ def test_a_command_sent_to_a_follower_takes_two_messages(command, reply):
     assert [type(message) for _, _, message in cluster.sent] == [ForwardPut, Accept]
 
 
-def test_transactions_of_all_nodes_on_the_same_keys_are_never_retried():
+def test_concurrent_transactions_on_the_same_keys_need_no_retries_at_the_leader():
     cluster = busy_cluster()
     script, multi = [("EVAL", MOVE, 1, "b:x", "c:y")], [["MULTI"], *TRANSFER, ["EXEC"]]
     rounds(cluster, 10, *[script] * 3, *[multi] * 3)
@@ -95,7 +95,7 @@ def test_each_leader_program_scenario_catches_its_planted_bug():
         a_declined_script_runs_once()
 
 
-def test_a_large_element_is_popped_once_and_not_kept_in_its_key():
+def test_a_large_popped_element_is_returned_once_and_not_stored_in_its_keys_record():
     cluster, large = busy_cluster(), bytes(2 * PROGRAM_REPLY_BYTES_MAX)
     cluster.client(2).call("RPUSH", "b:jobs", large)
     assert [cluster.client(2).call("RPOP", "b:jobs") for _ in range(2)] == [large, b"b"]
@@ -201,7 +201,7 @@ def test_a_script_in_a_multi_is_cached_on_the_clients_node():
     assert client.call("EVALSHA", sha1(script.encode()).hexdigest(), 1, "b:x") == 4
 
 
-def test_the_replies_to_a_pipelined_transaction_leave_together():
+def test_the_replies_to_a_pipelined_transaction_are_sent_in_one_socket_write():
     cluster = busy_cluster()
     client = cluster.client(2)
     client.send(["MULTI"], ["INCR", "b:x"], ["INCR", "c:y"], ["EXEC"])

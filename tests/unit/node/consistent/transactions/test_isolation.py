@@ -141,7 +141,9 @@ def test_commands_that_cannot_join_a_transaction_leave_the_others_isolated(clust
     assert all(reply[1:] == [1, 0] for found in replies[4:] for reply in found)
 
 
-def test_a_transaction_is_refused_if_a_command_would_split_it(cluster: TransactionCluster) -> None:
+def test_a_multi_is_refused_if_one_of_its_commands_cannot_run_inside_the_transaction(
+    cluster: TransactionCluster,
+) -> None:
     client = cluster.client(1)
     assert isinstance(incremented_around(client, ["KV.GET", "b:k"]), ReplyError)
     assert isinstance(incremented_around(client, ["FLUSHALL"]), ReplyError)
@@ -165,7 +167,7 @@ def test_a_transaction_that_exceeds_a_limit_writes_nothing(
 
 
 @pytest.mark.slow
-def test_commands_with_too_many_keys_to_reserve_keep_working(cluster: TransactionCluster) -> None:
+def test_mget_and_del_still_work_with_more_keys_than_a_transaction_may_reserve(cluster: TransactionCluster) -> None:
     client, keys = cluster.client(1), [f"b:{at}" for at in range(limits.ATOMIC_COMMAND_KEYS_MAX + 1)]
     client.call("MSET", keys[0], 1, keys[-1], 2)
     assert client.call("MGET", *keys).count(None) == len(keys) - 2

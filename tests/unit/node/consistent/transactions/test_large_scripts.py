@@ -122,7 +122,7 @@ def test_transaction_recovery_does_not_query_the_primary_key_for_each_intent(mon
     assert 0 < asked.count(CHECK) + asked.count(ABORT) <= 2 * limits.FAN_OUT_REQUESTS_MAX
 
 
-def test_a_write_is_not_lost_if_it_comes_after_a_script_has_read_the_local_copy():
+def test_a_write_that_races_with_a_large_script_is_not_lost():
     cluster = tagged()
     script = "for number = 0, 269 do redis.call('APPEND', string.format('b:%03d', number), '+') end"
     other, client = cluster.client(3), cluster.client(2)

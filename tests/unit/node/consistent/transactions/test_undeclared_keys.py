@@ -34,7 +34,7 @@ def test_each_undeclared_key_is_read_once() -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["reads", "writes"])
-def test_a_write_between_two_runs_of_a_script_is_never_partly_visible(kind: str) -> None:
+def test_a_rerun_script_never_sees_part_of_a_concurrent_transaction(kind: str) -> None:
     cluster = TransactionCluster()
     client, other = cluster.client(1), cluster.client(2)
     other.multi([*TRANSFER, *_NUMBERS])

@@ -116,7 +116,7 @@ def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_joi
     check()
 
 
-def test_a_member_that_lost_the_end_of_its_feed_hides_no_later_change() -> None:
+def test_a_feed_reader_misses_no_new_change_after_a_member_was_restored_to_an_older_state() -> None:
     cluster = MembershipCluster(1)
     turn_on(cluster)
     reader, earlier = Reader(cluster), dict(cluster.engines[1].data)

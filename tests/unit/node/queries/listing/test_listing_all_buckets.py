@@ -54,7 +54,7 @@ def test_every_node_lists_each_name_once(cluster: SmallCluster, node: int, limit
     assert sorted(found) == NAMES
 
 
-def test_a_listing_needs_no_replica_of_a_bucket_that_it_excludes(cluster: SmallCluster) -> None:
+def test_a_listing_succeeds_although_a_replica_of_a_bucket_that_it_excludes_is_down(cluster: SmallCluster) -> None:
     cluster.kill(next(one for one in (2, 3, 4, 5) if any(b"single" in key for _, key in cluster.engines[one].data)))
     cluster.world.run(5_000)
     request = KeysRequest(ALL_BUCKETS, limit=1_000, among=(b"a*", b"default"))

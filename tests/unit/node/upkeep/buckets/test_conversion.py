@@ -145,7 +145,7 @@ def test_a_delete_during_a_conversion_removes_only_what_it_has_seen() -> None:
     assert (cluster.mode(2), cluster.values(2, b"k")) == ("lww", [b"new"])
 
 
-def test_an_aborted_conversion_keeps_the_mode_and_all_siblings() -> None:
+def test_an_aborted_conversion_keeps_the_conflicts_setting_and_all_siblings() -> None:
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"0").context  # type: ignore[union-attr]
     for value in (b"1", b"2"):
@@ -350,7 +350,7 @@ def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", range(0, 16, 2))
-def test_a_first_write_that_races_with_the_conversion_is_kept(after_ms: int) -> None:
+def test_the_first_write_to_an_empty_bucket_survives_a_concurrent_conversion(after_ms: int) -> None:
     cluster = converted_cluster(5)
     replicas, fallbacks = cluster.preference_list(b"k")
     replies = cluster.begin_change(replicas[0], "none")
@@ -424,7 +424,7 @@ def test_other_nodes_finish_a_conversion_whose_coordinator_dies() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("regions", [{}, {"regions": "eu,us"}, {"regions": "us"}])
 @pytest.mark.parametrize("before", ["siblings", "lww"])
-def test_deciding_regions_get_the_writes_of_every_other_region(before: str, regions: dict[str, str]) -> None:
+def test_a_conversion_to_conflicts_none_keeps_the_writes_of_every_region(before: str, regions: dict[str, str]) -> None:
     cluster = converted_cluster(9, before, regions=("eu", "us", "ap"), partitions=4)
     cluster.isolate(3, 6, 9)
     cluster.world.run(10)

@@ -81,7 +81,7 @@ def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_w
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("change", ["delete", "delete all", "delete twice", "swap", "rollback"])
 @pytest.mark.parametrize(("conflicts", "skew_ms"), [("siblings", -30_000), ("lww", 0)])
-def test_a_write_with_w_1_survives_only_if_it_came_after_the_bucket_delete(
+def test_a_write_at_a_cut_off_node_survives_a_bucket_delete_only_if_it_came_later(
     change: str, conflicts: str, skew_ms: int
 ) -> None:
     cluster = MembershipCluster()
@@ -109,7 +109,9 @@ def test_a_write_with_w_1_survives_only_if_it_came_after_the_bucket_delete(
 
 
 @pytest.mark.parametrize(("count", "restores"), [(1, False), (1, True), (200, False)])
-def test_only_members_added_after_a_bucket_delete_stay_in_a_collection(count: int, restores: bool) -> None:
+def test_a_collection_at_a_cut_off_node_keeps_only_members_added_after_the_bucket_delete(
+    count: int, restores: bool
+) -> None:
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
     add(cluster, backed_up)

@@ -57,7 +57,7 @@ def test_every_replica_gets_the_restored_record_unchanged(size: int) -> None:
     assert new.get(1, b"k") == old.get(1, b"k")
 
 
-def test_a_context_of_the_old_cluster_replaces_nothing_that_was_written_since() -> None:
+def test_a_context_from_the_backed_up_cluster_does_not_replace_writes_made_after_the_restore() -> None:
     """A client holds the context of a write that came after the backup, and is lost. In the new cluster, that context
     must not cover other writes, which would get the same actor and number if epochs began alike."""
     old = SmallCluster()
@@ -71,7 +71,7 @@ def test_a_context_of_the_old_cluster_replaces_nothing_that_was_written_since() 
     assert new.values(2, b"k") == [b"by the old client", b"new"]
 
 
-def test_a_context_of_the_old_cluster_replaces_what_it_has_seen() -> None:
+def test_a_context_from_the_backed_up_cluster_replaces_the_restored_value_that_it_covers() -> None:
     old = SmallCluster()
     context = put(old, b"in the backup").context
     old.world.run(100)

@@ -187,7 +187,7 @@ def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
 # --- no peer knows more ---
 
 
-def test_stores_that_are_all_restored_together_drop_nothing() -> None:
+def test_restoring_all_nodes_to_the_same_snapshot_keeps_all_of_its_keys() -> None:
     cluster = cluster_with_data()
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)

@@ -174,7 +174,7 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
 
 
 @pytest.mark.parametrize("level", [10, 11])
-def test_replicas_with_equal_trees_are_not_asked_about_each_leftover_key(level: int) -> None:
+def test_a_former_replica_confirms_leftover_keys_by_hash_tree_instead_of_one_by_one(level: int) -> None:
     cluster = SmallCluster(options=OPTIONS, level=level)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")

@@ -245,7 +245,7 @@ def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_ar
     assert cluster.counter("records_collected") == 3
 
 
-def test_a_replica_that_missed_a_removal_brings_back_the_tombstone_but_not_the_value() -> None:
+def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = deleted(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
