@@ -114,7 +114,9 @@ def _matching_hash(
 
 
 def check_password(password: str) -> None:
-    if len(password) < PASSWORD_LENGTH_MIN or len(password.encode()) > PASSWORD_BYTES_MAX:
+    if (size_bytes := len(password.encode())) > PASSWORD_BYTES_MAX:
+        raise CallerError(f"a password may have at most {PASSWORD_BYTES_MAX} bytes; this one has {size_bytes}")
+    if len(password) < PASSWORD_LENGTH_MIN:
         raise CallerError(
             f"a password must have at least {PASSWORD_LENGTH_MIN} characters; this one has {len(password)}"
         )

@@ -119,7 +119,9 @@ def test_no_document_contains_a_password_hash() -> None:
     assert without_passwords({"shop": SHOP})["shop"].passwords == []
 
 
-def test_a_short_password_is_refused() -> None:
+def test_a_password_that_is_too_short_or_too_long_is_refused() -> None:
     check_password("x" * 12)
+    with pytest.raises(CallerError, match="at most 512"):
+        check_password("x" * 513)
     with pytest.raises(CallerError, match="at least 12"):
         check_password("x" * 11)

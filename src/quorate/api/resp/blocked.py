@@ -165,7 +165,7 @@ class BlockedClient:
         if (self._waited or not ready) and not self._may_take():
             self._finish(self._refusal)
         elif self._timed_out:
-            self._finish(self._null)
+            self._finish(self._refusal or self._null)
         elif not ready:
             self._leave_lines()
             self._advance_later(POLL_MS)
@@ -335,7 +335,7 @@ class BlockedClient:
             keep_alive(self._connection.transport)
             if self._ends_ms is not None:
                 left_ms = max(0.0, self._ends_ms - server.clock.monotonic_ms())
-                self._deadline = Timer(server.scheduler, left_ms, self.unblock)
+                self._deadline = Timer(server.scheduler, left_ms, self._on_timeout)
         if self._serving:
             line = self._serving.popleft()
             line.on_nothing(self._seen[line.key])
@@ -371,8 +371,13 @@ class BlockedClient:
         if self._joining:
             self._proceed()
 
-    def unblock(self, reply: bytes | None = None) -> None:
-        self._timed_out, self._null = True, reply or self._null
+    def unblock(self, reply: bytes | None) -> None:
+        """Unlike a timeout, this also requeues what a running attempt takes, since CLIENT UNBLOCK has replied."""
+        self._refusal = self._refusal or reply or self._null
+        self._on_timeout()
+
+    def _on_timeout(self) -> None:
+        self._timed_out = True
         self.advance()
 
     def _requeue(self) -> None:

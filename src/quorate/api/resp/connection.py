@@ -662,6 +662,8 @@ class RespConnection(Client):
         if command is None:
             self.reply(self._refuse(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
+            if self.transaction is not None:
+                self.transaction.refuse()
             self.reply(command.wrong_number(len(arguments)))
         elif self.is_ordered:
             self._run_ordered(command, arguments)

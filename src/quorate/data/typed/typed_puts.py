@@ -42,7 +42,7 @@ _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
 """A value counts as large above either limit. The first part of a collection that is exported in parts is always
 large."""
-_CUT_OFF: Final = "an earlier attempt may have been done, and another region cannot be reached; retry later"
+_CUT_OFF: Final = "cannot check whether an earlier attempt was applied, as another region is unreachable; retry later"
 _CHANGED_SINCE_ATTEMPT: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
 

@@ -20,7 +20,7 @@ from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
 
 class Fate(Enum):
-    """What has become of an entry whose term ended before it was decided."""
+    """What has become of a log entry whose leader lost its leadership before the entry was decided."""
 
     OPEN = 0
     DECIDED = 1
@@ -44,7 +44,8 @@ class Ahead:
         self.last = 0
         """The number of the last log entry whose records have been added to `waiting` or `stored`."""
         self.waiting: dict[bytes, bytes] = {}
-        """Newest first, so that `popitem` stores them in the order of the log."""
+        """The records that have yet to be stored. The newest comes first, so that `popitem` follows the order of the
+        log."""
         self.stored: dict[bytes, bytes] = {}
         self.appended = 0
         """How many records were appended to the log since `TailStore.store_ahead` last stored any."""
@@ -57,7 +58,8 @@ class Tail:
         self.promised = NO_BALLOT
         """The highest term that this voter knows. Its `proposer` is that term's leader."""
         self.floor = self.last = NO_BALLOT
-        """The ballots of the last entry that was dropped, and of the last entry."""
+        """`floor` is the ballot of the last entry that was dropped from the log, and `last` that of the newest
+        entry."""
         self.entries: list[Entry] = []
         self.applied = self.stable = 0
         self.size_bytes = 0

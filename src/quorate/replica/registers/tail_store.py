@@ -43,7 +43,7 @@ _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 class _Reader:
-    """A reader of the storage that waits until the log entries which existed when it arrived have been applied."""
+    """A request that reads storage directly. It waits until all log entries from before its arrival are applied."""
 
     def __init__(self, ends: dict[Tail, int], then: Callable[[bool], None], ends_ms: float) -> None:
         self.ends = ends
@@ -80,15 +80,15 @@ class TailStore:
         self.is_being_copied = False
         """True from the moment at which a backup begins to copy this store until transactions resume."""
         self.on_awaited: Callable[[Tail], None] = lambda tail: None
-        """Called with a tail when a reader starts waiting for that tail's entries to be applied."""
+        """Called with a group's log when a reader starts to wait for its entries to be applied to storage."""
         self.on_gap: Callable[[], None] = lambda: None
-        """Called when a tail skips entries that this node never applied."""
+        """Called when this node's storage may lack decided writes, for example because a log has skipped entries."""
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
         self.on_forgot: Callable[[], None] = lambda: None
         self.may_go_on: Callable[[tuple[int, ...]], bool] = lambda voters: False
-        """Returns True if this node may vote in the group of these voters despite a loss: it can only have lost
-        unsynced entries, and has given up waiting to hear from all the voters."""
+        """Returns True if this node may vote in the group of these voters although it may have lost log entries. That
+        requires that only unsynced entries can be lost, and that the wait for answers from all voters has timed out."""
         self._failure = ""
         """Why the last attempt to apply entries has failed, or empty."""
         self._load()

@@ -47,7 +47,7 @@ class Tokens:
     def _union(self) -> Dialogue[None]:
         answer = yield from self._table.command("SUNION", *self.keys)
         if answer.ok and sorted(answer.value) != [*TOKENS]:
-            self._table.report_violation(CHECK, f"the union of {self.keys} is {answer.value}")
+            self._table.report_violation(CHECK, f"tokens were lost or copied: {self.keys} hold {answer.value}")
 
     def audit(self, table: Table) -> Dialogue[bool]:
         reads: list[Words] = [("SMEMBERS", key) if self._in_sets else ("LRANGE", key, "0", "-1") for key in self.keys]

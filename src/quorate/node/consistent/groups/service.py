@@ -460,7 +460,7 @@ class Groups:
                 raise PeerError(f"a peer named {message.voters} as a group of this node")
             group = self._group(message.voters)
         if member not in message.voters and not isinstance(message, Hurry):
-            raise PeerError(f"member {member} is no voter of {message.voters}")
+            raise PeerError(f"member {member} sent a message for the group {message.voters}, in which it has no vote")
         if self.takes_part():
             handle(member, message, group, age_ms)
 

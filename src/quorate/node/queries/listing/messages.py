@@ -58,7 +58,7 @@ class ScanReply(PeerReply, frozen=True, tag=9):
     def check(self, checks: Checks) -> None:
         checks.partitions(scanned.partition for scanned in self.partitions)
         if any(not scanned.complete and not scanned.keys for scanned in self.partitions):
-            raise PeerError("a peer listed no key of a partition, and says that there are more")
+            raise PeerError("invalid scan reply: a partition is marked as incomplete, but lists no keys")
 
 
 class Scan(PeerRequest, frozen=True, tag=8):

@@ -222,3 +222,11 @@ def test_a_script_leaves_no_reference_cycles_for_the_garbage_collector():
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
+
+
+@pytest.mark.parametrize("malformed", [("EXEC", "x"), ("DISCARD", "x"), ("WATCH",)])
+def test_a_malformed_transaction_command_aborts_the_transaction(malformed):
+    client = busy_cluster().client(2)
+    *_, refused, aborted = client.pipeline(("MULTI",), ("INCR", "b:x"), malformed, ("EXEC",))
+    assert isinstance(refused, ReplyError) and str(aborted).startswith("EXECABORT")
+    assert client.call("GET", "b:x") == b"0"

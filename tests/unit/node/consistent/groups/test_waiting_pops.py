@@ -97,3 +97,15 @@ def test_a_waiting_pop_takes_one_element_while_the_leader_changes(after_ms, faul
         cluster.client(2).send(["KV.BUCKET", "other", "ttl=5"])
     assert (worker.reply(), producer.reply()) == (JOB, 2)
     assert producer.call("LRANGE", "b:jobs", 0, -1) == [b"next"]
+
+
+@pytest.mark.parametrize("after_ms", [0, 2, 4, 6, 8])
+def test_an_unblocked_worker_gets_no_later_element(after_ms):
+    cluster = GroupCluster()
+    worker, admin = cluster.client(2), cluster.client(2)
+    number = worker.call("CLIENT", "ID")
+    worker.send(["BLPOP", "b:jobs", 0])
+    cluster.world.run(after_ms)
+    assert admin.pipeline(("CLIENT", "UNBLOCK", number), ("RPUSH", "b:jobs", "job")) == [1, 1]
+    assert worker.reply() is None
+    assert admin.call("LRANGE", "b:jobs", 0, -1) == [b"job"]
