@@ -32,7 +32,7 @@ from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
 from tests.programs import need
-from tests.sampling import SEED_VARIABLE, beyond_the_sample, pin_sample_seed
+from tests.sampling import SEED_VARIABLE, pin_sample_seed, unsampled_cases
 from tests.steady_clock import steady_time
 
 hypothesis.settings.register_profile("fixed", derandomize=True, deadline=None)
@@ -84,7 +84,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` selects by the markers.
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    for item in beyond_the_sample(items, pin_sample_seed()):
+    for item in unsampled_cases(items, pin_sample_seed()):
         item.add_marker("slow")
     if COMPILED:  # An extension module cannot be patched.
         skip = pytest.mark.skip(reason="replaces what is compiled; run with QUORATE_PURE=1")
@@ -369,7 +369,7 @@ def seeded(request: pytest.FixtureRequest) -> None:
 
 
 @pytest.fixture(autouse=True)
-def signals_stay() -> Iterator[None]:
+def check_signal_handlers() -> Iterator[None]:
     """Check that a test restores its signal handlers, which processes forked by later tests would inherit."""
     stopping = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     before = [signal.getsignal(number) for number in stopping]

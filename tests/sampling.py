@@ -39,7 +39,7 @@ def pin_sample_seed() -> str:
     return os.environ[SEED_VARIABLE]
 
 
-def beyond_the_sample(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
+def unsampled_cases(items: list[pytest.Function], seed: str) -> Iterator[pytest.Function]:
     """Yield the parametrized cases that are not in this run's sample, and so run only in the slow tier.
 
     The marker `sample(n)` keeps n cases of a test. In tests/guarantees nearly every case builds its own cluster, so a

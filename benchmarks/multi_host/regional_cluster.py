@@ -137,7 +137,7 @@ class RegionalLoad:
         for region in self._running:
             with self._cluster.client(region) as client:
                 bucket = client.bucket(f"{self._bucket}-{region}")
-                eventually(lambda bucket=bucket: is_there(bucket, f"user{keys - 1:012}"))
+                eventually(lambda bucket=bucket: key_exists(bucket, f"user{keys - 1:012}"))
 
     def finish(self, timeout_s: float) -> dict[str, list[dict[str, Any]]]:
         """Return the output lines of each load generator."""
@@ -164,7 +164,7 @@ class RegionalLoad:
             process.kill()
 
 
-def is_there(bucket: quorate.Bucket, key: str) -> bool:
+def key_exists(bucket: quorate.Bucket, key: str) -> bool:
     try:
         return bool(bucket.get(key))
     except QuorateError:  # The nodes may be busy.

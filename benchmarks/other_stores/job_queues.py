@@ -32,7 +32,7 @@ from benchmarks.shared.node_profile import profile
 
 QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1), "BullMQ": ("bullmq_jobs.mjs", 5)}
 """Maps each job queue to the program that runs it, and to the factor by which it multiplies `--jobs`."""
-BLOCKS_S = 0.01
+PAUSE_BEFORE_PUSH_S = 0.01
 """How long to wait before a push, so that the worker's BLPOP is already blocked."""
 SETTLES_S = 1.2
 """How long to wait after a run, so that the processor time includes the nodes' clean-up of the last transactions."""
@@ -75,7 +75,7 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
         worker, producer = workers[turn % 3], producers[(turn + 1 + turn // 3 % 2) % 3]
         worker.send_command("BLPOP", "wakes", 10)
         producer.connect()
-        time.sleep(BLOCKS_S)
+        time.sleep(PAUSE_BEFORE_PUSH_S)
         began_s = time.perf_counter()
         producer.send_command("RPUSH", "wakes", "job")
         assert worker.read_response() is not None

@@ -145,12 +145,12 @@ def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: d
         for phase, found in rates.items():
             found.append(load(contender, cluster, phase, seconds=WINDOW_S, **sizes)["ops_per_s"])
             say(f"{contender.title} warms up: {found[-1]:,.0f} {phase}s a second")
-        if all(map(is_level, rates.values())):
+        if all(map(has_levelled_off, rates.values())):
             return
     say(f"{contender.title} is still getting faster. Raise --java-warm-up.")
 
 
-def is_level(rates: list[float]) -> bool:
+def has_levelled_off(rates: list[float]) -> bool:
     if len(rates) < 3 * LEVEL_WINDOWS:
         return False
     before, last = rates[-2 * LEVEL_WINDOWS : -LEVEL_WINDOWS], rates[-LEVEL_WINDOWS:]

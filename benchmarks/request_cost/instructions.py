@@ -79,9 +79,9 @@ CASES: dict[str, Case] = {
     "INCR, conflicts=none": lambda key, _: ("INCR", f"none:c{key}"),
     "HSET, conflicts=none": lambda key, _: ("HSET", f"none:h{key}", "f0", os.urandom(100)),
 }
-APART = ", 16 connections"
+SEPARATE_CONNECTIONS = ", 16 connections"
 """The suffix of cases that send each request on its own connection. Other cases use one connection for all."""
-CASES |= {name + APART: CASES[name] for name in ("put", "get")}
+CASES |= {name + SEPARATE_CONNECTIONS: CASES[name] for name in ("put", "get")}
 
 
 def operation() -> tuple[str, int]:
@@ -162,7 +162,10 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
         time.sleep(2)
         python.exchange([("KV.CLUSTER", "UNORDERED")])
         apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
-        clients = {name: redis if name[0].isupper() else apart if name.endswith(APART) else python for name in cases}
+        clients = {
+            name: redis if name[0].isupper() else apart if name.endswith(SEPARATE_CONNECTIONS) else python
+            for name in cases
+        }
         replies = {name: clients[name].run(case, [None] * KEYS, 2, nodes) for name, case in cases.items()}
         send_to_callgrind(nodes, "instrumentation", "on")
         for number, (name, case) in enumerate(cases.items(), 1):

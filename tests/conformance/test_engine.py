@@ -63,7 +63,7 @@ class EngineFactory:
 
 
 KINDS = ["memory", "unreliable", "rocksdb"]
-LASTING_KINDS = ["unreliable", "rocksdb"]
+PERSISTENT_ENGINE_KINDS = ["unreliable", "rocksdb"]
 """The engines whose data survives a close."""
 
 
@@ -77,7 +77,7 @@ def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactor
     made.shut()
 
 
-@pytest.fixture(params=LASTING_KINDS)
+@pytest.fixture(params=PERSISTENT_ENGINE_KINDS)
 def lasting_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory]:
     made = EngineFactory(request.param, tmp_path)
     yield made
@@ -284,7 +284,7 @@ def compare_with_dictionaries(lab: EngineFactory, steps: list[tuple[str, object]
                 else:
                     twins[space][key] = value
         elif step == "reopen":
-            if lab.kind in LASTING_KINDS:
+            if lab.kind in PERSISTENT_ENGINE_KINDS:
                 engine.close()
                 engine = lab.reopen(engine)
         else:

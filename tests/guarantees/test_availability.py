@@ -329,7 +329,7 @@ def test_a_dead_joining_node_does_not_prevent_aborting_the_plan() -> None:
 
 FOURTH = 4
 STEPS_OF_A_JOIN = (*ABOUT_RINGS, Candidacy, StandingAsk, StandingReply)
-UNDER_WAY_MIN = 2
+IN_FLIGHT_REQUESTS_MIN = 2
 
 
 class BusyCluster(MembershipCluster):
@@ -370,7 +370,7 @@ class BusyCluster(MembershipCluster):
             for number in self.running():
                 self.ask(number)
                 self.ask(number)
-        elif self.begun - len(self.answers) < UNDER_WAY_MIN:
+        elif self.begun - len(self.answers) < IN_FLIGHT_REQUESTS_MIN:
             self.ask(self.running()[self.begun // 2 % len(self.running())])
 
     def versions(self) -> dict[int, int]:

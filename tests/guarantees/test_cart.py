@@ -126,7 +126,7 @@ def test_the_expiry_of_a_value_does_not_revive_an_older_one(conflicts: str, old:
     assert cluster.everywhere("GET b:k") in ((None, b"new") if "600" in old else (None,))
 
 
-def _beside_a_write_with_a_context(cluster: PartitionedCluster, context: Context | None) -> None:
+def _put_concurrent_siblings(cluster: PartitionedCluster, context: Context | None) -> None:
     cluster.put(1, KEY, b"old", context=EMPTY_CONTEXT)
     cluster.split(0)
     assert kind_of(cluster.put(cluster.side[0], KEY, b"new", context=context, ttl_ms=5_000)) == "done"
@@ -138,7 +138,7 @@ def _beside_a_write_with_a_context(cluster: PartitionedCluster, context: Context
 @pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
 def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: Context | None, left) -> None:
     cluster = PartitionedCluster(5, "siblings", options=OPTIONS)
-    _beside_a_write_with_a_context(cluster, context)
+    _put_concurrent_siblings(cluster, context)
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == left
     cluster.wait(GRACE_HOURS + 1)
@@ -149,7 +149,7 @@ def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: C
 
 def test_persist_keeps_all_siblings_of_a_put_that_only_fallbacks_stored() -> None:
     cluster = PartitionedCluster(5, "siblings")
-    _beside_a_write_with_a_context(cluster, None)
+    _put_concurrent_siblings(cluster, None)
     assert cluster.do(1, "PERSIST b:k") == 1
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == [b"new", b"old"]

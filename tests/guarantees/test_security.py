@@ -291,7 +291,7 @@ def test_a_node_without_the_secret_cannot_ask_to_join(shared_cluster: RealCluste
 VALUE = "4111-1111-1111-1111"
 
 
-def open_to_others(folder: Path) -> list[str]:
+def non_private_files(folder: Path) -> list[str]:
     found = [folder, *folder.rglob("*")]
     return [f"{path} {path.stat().st_mode:o}" for path in found if path.stat().st_mode & GROUP_AND_OTHER_BITS]
 
@@ -307,7 +307,7 @@ def test_only_the_owner_of_a_data_directory_can_read_its_files(make_cluster: Mak
     assert any(VALUE.encode() in path.read_bytes() for path in data.rglob("*") if path.is_file()), (
         "the value is on the disk"
     )
-    assert open_to_others(data) == open_to_others(backups) == []
+    assert non_private_files(data) == non_private_files(backups) == []
 
 
 def test_a_data_directory_that_others_can_read_is_made_private_and_reported(
@@ -324,7 +324,7 @@ def test_a_data_directory_that_others_can_read_is_made_private_and_reported(
     with caplog.at_level(logging.WARNING):
         DataDirectory.open(data).close()
     link.unlink()
-    assert open_to_others(data) == []
+    assert non_private_files(data) == []
     assert tmp_path.stat().st_mode == parent_mode, "links are not followed"
     assert f"other users of this machine could read {data}" in caplog.text
     caplog.clear()

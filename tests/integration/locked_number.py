@@ -30,14 +30,14 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, cluster
 
 _FORKS: Final = multiprocessing.get_context("forkserver")
 TTL_S: Final = 1
-TROUBLE_SHARE: Final = 0.03
+CLIENT_FAULT_PROBABILITY: Final = 0.03
 """The share of opportunities at which a client stops."""
-COUNTS_BETWEEN_NODE_TROUBLES: Final = 60
+COUNTS_BETWEEN_NODE_FAULTS: Final = 60
 RECORD_BYTES: Final = 42
 STOPS, REFUSED = -1, 0
 
 
-class CountedFile:
+class FencedCounterFile:
     """A file that holds a counter and the highest fencing token seen so far.
 
     Each access checks the token and updates the file atomically, like a conditional UPDATE in a database.
@@ -70,13 +70,13 @@ class CountedFile:
 
 def run_client(addresses: list[str], path: Path, events: Connection, fenced: bool) -> None:
     """Count for ever, and report each number. At some moments, the client kills or suspends itself."""
-    rng, file, me = random.Random(), CountedFile(path, fenced), os.getpid()
+    rng, file, me = random.Random(), FencedCounterFile(path, fenced), os.getpid()
 
     def report(number: int) -> None:
         os.write(events.fileno(), b"%d %d\n" % (me, number))
 
     def perhaps_stop() -> None:
-        if rng.random() < TROUBLE_SHARE:
+        if rng.random() < CLIENT_FAULT_PROBABILITY:
             report(STOPS)
             os.kill(me, rng.choice((signal.SIGSTOP, signal.SIGKILL)))
 
@@ -100,7 +100,7 @@ class LockTrial:
         self.numbers: Counter[int] = Counter()
         self.happened: Counter[str] = Counter()
         self._cluster = cluster
-        self._file = CountedFile(path, fenced)
+        self._file = FencedCounterFile(path, fenced)
         self._reading, self._writing = _FORKS.Pipe(duplex=False)
         self._arguments = (cluster.addresses, path, self._writing, fenced)
         self._clients: dict[int, ForkServerProcess] = {}
@@ -171,7 +171,7 @@ class LockTrial:
                 del self._clients[pid]
                 self.happened["clients killed"] += 1
                 self._start_client()
-        if counts % COUNTS_BETWEEN_NODE_TROUBLES == 0:
+        if counts % COUNTS_BETWEEN_NODE_FAULTS == 0:
             self.happened[next(self._node_troubles)] += 1
 
     def _trouble_nodes(self) -> Iterator[str]:

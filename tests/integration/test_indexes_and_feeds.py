@@ -44,7 +44,7 @@ def events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
                 yield json.loads(line[5:]) if line.startswith(b"data") else {}
 
 
-def built_everywhere(cluster: Cluster) -> bool:
+def are_indexes_ready(cluster: Cluster) -> bool:
     with Link(cluster.address()) as link:
         found = link.document("KV.INDEX", "LIST", "users")
     return not found["missing"] and {found["feed"], *[index["state"] for index in found["indexes"]]} == {"ready"}
@@ -73,7 +73,7 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
         users.feed()
         assert http(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
         run(cluster, "index", "create", "users", "city", "address.city")
-        eventually("every node has the indexes and the feed", lambda: built_everywhere(cluster))
+        eventually("every node has the indexes and the feed", lambda: are_indexes_ready(cluster))
         changes = users.changes()
         assert {change.key for change in changes} == {"ada", "alan"}
         run(cluster, "backup", tmp_path / "backups")
@@ -120,7 +120,7 @@ def test_an_idle_feed_reader_long_polls_at_the_node(make_cluster: MakeCluster, m
     with quorate.connect(cluster.addresses, timeout_ms=30_000) as client:
         users = client.bucket("users")
         users.feed()
-        eventually("every node has the feed", lambda: built_everywhere(cluster))
+        eventually("every node has the feed", lambda: are_indexes_ready(cluster))
         for first_key in (lambda: next(iter(users.changes("now", follow=True))).key, lambda: asyncio.run(follow())):
             reads.reset_mock()
             writer = Timer(1.5, users.put, ("ada", 1))

@@ -9,7 +9,7 @@ from tests.oracle.replies import Error, Typed
 
 Comparison = Callable[[Any, Any], bool]
 """(Redis's reply, Quorate's reply)"""
-LIFETIMES_APART = 1000
+TTL_TOLERANCE = 1000
 """TTLs in tests are multiples of ten times this many seconds, so the time that passes does not matter."""
 LIFETIME_MIN = 1_000
 """Greater numbers in the reply of a transaction or script are TTLs."""
@@ -65,11 +65,11 @@ def same_count_and_types(redis: Any, quorate: Any) -> bool:
 
 def similar_ttl(redis: Any, quorate: Any) -> bool:
     """Compare two TTLs or expiry times approximately."""
-    return _within(redis, quorate, LIFETIMES_APART)
+    return _within(redis, quorate, TTL_TOLERANCE)
 
 
 def similar_ttl_ms(redis: Any, quorate: Any) -> bool:
-    return _within(redis, quorate, 1000 * LIFETIMES_APART)
+    return _within(redis, quorate, 1000 * TTL_TOLERANCE)
 
 
 def each(comparison: Comparison) -> Comparison:

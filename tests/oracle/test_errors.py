@@ -13,7 +13,7 @@ from tests.oracle.replies import Error
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
 DRAWS_EACH = 6
-OTHER_WORDS = {
+DIFFERING_MESSAGES = {
     # HyperLogLogs are a type of their own here, so a string is refused like any other type.
     "WRONGTYPE Key is not a valid HyperLogLog string value.": "WRONGTYPE Operation against a key",
     # INCRBYFLOAT of an infinity to a value that is no number: arguments are checked before the key is read.
@@ -36,6 +36,8 @@ def test_errors_begin_with_the_same_words_as_in_redis(connect: Connect, caplog: 
         ):
             if isinstance(wanted, Error) and wanted == reply:
                 compared.add(wanted.message)
-                if not reply.message.startswith((wanted.message, OTHER_WORDS.get(wanted.message, wanted.message))):
+                if not reply.message.startswith(
+                    (wanted.message, DIFFERING_MESSAGES.get(wanted.message, wanted.message))
+                ):
                     different[wanted.message] = f"{as_cli_arguments(command)}: {reply.message}"
     assert len(compared) > 50 and different == {}

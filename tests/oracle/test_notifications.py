@@ -18,7 +18,7 @@ REDIS = "redis-server-8"
 pytestmark = [pytest.mark.foreign, pytest.mark.extended, pytest.mark.needs(REDIS)]
 
 COMMANDS = 2_000
-WITHOUT_A_CHANGE = {b"LTRIM", b"PFMERGE", b"SETBIT", b"BITFIELD", b"BITOP"}
+MAY_PUBLISH_UNCHANGED = {b"LTRIM", b"PFMERGE", b"SETBIT", b"BITFIELD", b"BITOP"}
 """If one of these changes nothing, only one of the two servers may publish an event."""
 
 Sides = Callable[..., tuple[Side, tuple[Side, Side]]]
@@ -41,7 +41,7 @@ def agree(command: list[bytes], expected: list[Any], seen: list[Any]) -> bool:
         expected = list(dict.fromkeys(expected))
     if name != b"XGROUP":  # Redis 8 creates a consumer earlier: even for a read or a claim that finds nothing.
         expected, seen = [[one for one in side if one[0] != b"xgroup-createconsumer"] for side in (expected, seen)]
-    return seen == expected or (name in WITHOUT_A_CHANGE and not (seen and expected))
+    return seen == expected or (name in MAY_PUBLISH_UNCHANGED and not (seen and expected))
 
 
 @pytest.fixture

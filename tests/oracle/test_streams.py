@@ -10,7 +10,7 @@ import pytest
 
 from tests.oracle.comparisons import equal
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
-from tests.oracle.families.streams import but_for_times, without
+from tests.oracle.families.streams import equal_except_volatile_fields, without
 from tests.oracle.known import COMPARED, CONDITIONAL
 
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
@@ -23,7 +23,7 @@ BATCHES = 100
 def same_batch(redis: Any, quorate: Any) -> bool:
     if not isinstance(redis, list) or not isinstance(quorate, list):
         return bool(redis == quorate)
-    return len(redis) == len(quorate) and all(map(but_for_times, redis, quorate))
+    return len(redis) == len(quorate) and all(map(equal_except_volatile_fields, redis, quorate))
 
 
 @pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)

@@ -8,7 +8,7 @@ from quorate.values.collections import reset_trees
 
 
 @pytest.fixture
-def marks_in_the_record(monkeypatch: pytest.MonkeyPatch) -> None:
+def inline_reset_markers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep reset markers in the record, so that a paged record equals an unpaged one. `test_reset_trees` covers
     trees."""
     monkeypatch.setattr(reset_trees, "inline_resets_max", lambda fanout: 1_000_000)

@@ -186,7 +186,7 @@ class Node:
         elif isinstance(message, rc.RecoveryAnswer):
             self.on_recall_answer(sender, message)
         elif isinstance(message, RingGossip):
-            news = chain.news_for(message.ring)
+            news = chain.ring_if_newer_than(message.ring)
             if news is not None:
                 self.send(sender, rc.Announcement(news))
             elif message.ring.position > chain.ring.position:

@@ -37,7 +37,7 @@ from quorate.values.crdt.sums import (
 )
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, EXCHANGE, IF_KEY_PRESENT, REMOVE, Change
-from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, has_names, values
+from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, has_data_elements, values
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.plain.results import got
 from quorate.values.versions.algebra import sync, update
@@ -115,7 +115,7 @@ class Replica:
         self.record = Record(new.clock, new.siblings, elements)
 
     def set_lifetime(self, now_ms: int, expiry_ms: int) -> None:
-        if has_names(self.record.elements):
+        if has_data_elements(self.record.elements):
             self.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms, IF_KEY_PRESENT))
         else:
             self.record = change_expiry(self.record, expiry_ms, now_ms, self.rules.ttl_ms > 0)
@@ -244,7 +244,7 @@ def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
                 could_extend = [
                     one
                     for one in known - event.past - {event}
-                    if event not in one.past or one.now_ms < event.expiry_ms or not is_a_line(known)
+                    if event not in one.past or one.now_ms < event.expiry_ms or not is_totally_ordered(known)
                 ]
                 if event.expiry_ms <= now_ms and not could_extend:
                     assert count == 0, "its lifetime has ended"
@@ -253,7 +253,7 @@ def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
                 assert not read
 
 
-def is_a_line(known: Known) -> bool:
+def is_totally_ordered(known: Known) -> bool:
     return sorted(len(one.past) for one in known) == list(range(len(known)))
 
 

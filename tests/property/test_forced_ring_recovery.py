@@ -180,8 +180,8 @@ def test_no_member_votes_on_a_forced_ring_that_it_has_forgotten() -> None:
     assert not kept[Memory.ABSTAINING] and not kept[Memory.FOUNDING]
 
 
-def every_memory_is_kept(monkeypatch: Monkey) -> None:
-    monkeypatch.setattr(voting_rights, "_is_younger", lambda state, ring: True)
+def plant_always_trust_votes(monkeypatch: Monkey) -> None:
+    monkeypatch.setattr(voting_rights, "_was_forced_after_loss", lambda state, ring: True)
 
 
 def who_abstains_counts_as_if_all_had_answered(monkeypatch: Monkey) -> None:
@@ -189,20 +189,20 @@ def who_abstains_counts_as_if_all_had_answered(monkeypatch: Monkey) -> None:
 
 
 def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
-    honest = voting_rights._is_younger
+    honest = voting_rights._was_forced_after_loss
 
     def is_younger(state: LedgerState, ring: RingValue) -> bool:
         sure = LedgerState(state.ring, state.memory, younger_from=state.ring.version)
         return honest(sure if state.memory == Memory.LOST else state, ring)
 
-    monkeypatch.setattr(voting_rights, "_is_younger", is_younger)
+    monkeypatch.setattr(voting_rights, "_was_forced_after_loss", is_younger)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",
     [
-        every_memory_is_kept,
+        plant_always_trust_votes,
         who_abstains_counts_as_if_all_had_answered,
         who_is_lost_need_not_have_heard_of_all,
     ],

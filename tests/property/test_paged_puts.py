@@ -38,7 +38,7 @@ from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 
-pytestmark = [pytest.mark.sources, pytest.mark.usefixtures("marks_in_the_record")]
+pytestmark = [pytest.mark.sources, pytest.mark.usefixtures("inline_reset_markers")]
 histories = st.lists(st.tuples(replicas, writes), min_size=3, max_size=8)
 _numbers = count()
 

@@ -189,7 +189,7 @@ def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, 
 
 
 @pytest.mark.sources
-@pytest.mark.usefixtures("marks_in_the_record")
+@pytest.mark.usefixtures("inline_reset_markers")
 @examples(40)
 @given(steps, st.sampled_from([0, 3_000]), st.booleans())
 @pytest.mark.extended

@@ -21,7 +21,7 @@ from quorate.metadata.placement.regions import members_by_region, regions_of
 from quorate.metadata.plans import succession
 from quorate.metadata.plans.advance import may_advance
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_rename, plan_replace
-from quorate.metadata.plans.region_changes import check_kept, check_unnamed
+from quorate.metadata.plans.region_changes import check_kept, check_no_bucket_names_region
 from tests.property.transition_model import member
 from tests.sampling import first_of
 
@@ -53,7 +53,7 @@ def some_plan(present: ClusterMetadata, rng: random.Random) -> Plan:
     if kind == "rename":
         names = rng.choice(regions_of(ring)), rng.choice(REGIONS)
         for name in names:
-            check_unnamed(name, present.buckets)
+            check_no_bucket_names_region(name, present.buckets)
         return plan_rename(ring, *names, used)
     numbers = some_members(present, rng)
     plan = (

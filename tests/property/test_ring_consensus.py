@@ -157,7 +157,7 @@ def no_bug(_: Monkey) -> None:
     pass
 
 
-def half_is_enough(monkeypatch: Monkey) -> None:
+def plant_half_as_majority(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(ring_proposer, "majority", lambda voters: max(1, len(voters) // 2))
 
 
@@ -233,7 +233,7 @@ def sound(network: Network) -> None:
 
 
 PLANTED: Final = [
-    (half_is_enough, sound, 100),
+    (plant_half_as_majority, sound, 100),
     (majority_of_the_wrong_version, sound, 400),
     pytest.param(the_lowest_vote_wins, sound, 600, marks=pytest.mark.slow),  # These seeds take about 7 s.
     (votes_are_overlooked, sound, 100),

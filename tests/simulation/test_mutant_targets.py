@@ -30,7 +30,7 @@ def is_used(target, name):
     return inspect.ismodule(target) and len(re.findall(rf"\b{name}\b", inspect.getsource(target))) > 1
 
 
-def takes_the_arguments(replacement, genuine):
+def has_compatible_signature(replacement, genuine):
     parameters = inspect.signature(genuine).parameters.values()
     positional = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
     keywords = {one.name: one for one in parameters if one.kind is one.KEYWORD_ONLY}
@@ -53,7 +53,7 @@ class CheckedPatches(Patches):
         genuine = super().replace(target, name, value)
         assert is_used(target, name), f"nothing uses {target.__name__}.{name}"
         if inspect.isfunction(genuine) and inspect.isfunction(value):
-            assert takes_the_arguments(value, genuine), f"{name} now takes {inspect.signature(genuine)}"
+            assert has_compatible_signature(value, genuine), f"{name} now takes {inspect.signature(genuine)}"
             if inspect.isclass(target):
                 assert not missing_attributes(value, target)
         return genuine

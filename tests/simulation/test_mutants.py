@@ -65,7 +65,7 @@ FOUND_AT = {
     "writes-go-by-the-w-before": 120_017,
 }
 """Seeds that shorten the longest searches. If a code change shifts the schedule, the search continues from there."""
-HUNTED_HERE = sorted(name for name, one in searchable_mutants().items() if one.options.workload != "mixed")
+SEARCHED_MUTANTS = sorted(name for name, one in searchable_mutants().items() if one.options.workload != "mixed")
 """The bugs that this module searches for. `test_mixed` covers those of the mixed workload."""
 
 
@@ -75,7 +75,7 @@ def _outcome(*checks: str) -> Outcome:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # Finding a rare bug can take nearly all the allowed seeds.
-@pytest.mark.parametrize("name", HUNTED_HERE)
+@pytest.mark.parametrize("name", SEARCHED_MUTANTS)
 def test_the_simulator_finds_each_planted_bug(name: str) -> None:
     mutant, first = find_mutant(name), FOUND_AT.get(name, FIRST_SEED)
     found = search_seeds(mutant, range(first, first + SEEDS_MAX))

@@ -12,7 +12,7 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def n5_is_missed(link: Link) -> bool:
+def is_n5_down_with_hints(link: Link) -> bool:
     reports = {member["name"]: member["report"] for member in link.document("KV.STATUS")["members"]}
     hinted = any("n5" in report["hints"]["homes"] for report in reports.values() if "hints" in report)
     return hinted and reports["n1"]["peers"]["n5"]["state"] == "down"
@@ -25,7 +25,7 @@ def test_a_killed_node_fails_no_request_and_loses_no_write(make_cluster: MakeClu
         five.node(5).kill()
         users.wait_for(300)
         with Link(five.address(1)) as link:
-            eventually("n5 is down, and a fallback has hints for it", lambda: n5_is_missed(link))
+            eventually("n5 is down, and a fallback has hints for it", lambda: is_n5_down_with_hints(link))
         five.restart(5)
 
     run_during_fault(five, "killed", trouble)

@@ -26,7 +26,7 @@ def nowhere() -> Iterator[Cluster]:
         yield Cluster(f"127.0.0.1:{port}", None, 200.0, b"b")
 
 
-class OnceAllHaveEnded(list[str]):
+class PhasesAwaitingExit(list[str]):
     """A list of phases that delays the run until the load processes have exited."""
 
     def __iter__(self) -> Iterator[str]:
@@ -61,5 +61,5 @@ def test_a_process_that_died_is_reported(last_words: bytes, unread: bool) -> Non
 
 def test_the_error_that_ended_the_processes_is_reported(nowhere: Cluster) -> None:
     with pytest.raises(QuorateError, match=nowhere.node) as raised:
-        run_phases(nowhere, LOAD, 2, OnceAllHaveEnded(["put"]), print)
+        run_phases(nowhere, LOAD, 2, PhasesAwaitingExit(["put"]), print)
     assert not isinstance(raised.value, ProcessLost)

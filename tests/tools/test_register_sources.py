@@ -119,7 +119,7 @@ class TestOfHistory:
 
 DONE = Admin({})
 NOT_DONE = Failure("unavailable", "no majority")
-NOBODY_KNOWS = Failure("unknown", "the node died")
+UNKNOWN_OUTCOME = Failure("unknown", "the node died")
 QUIET_US = 1_000
 
 
@@ -166,7 +166,10 @@ GOOD = {
     "nobody set it": Story().in_the_end(TTL, "0", "0"),
     "the last one stands": Story().set("1", 0).set("2", 20).in_the_end(TTL, "2", "2"),
     "either of two at once": Story().set("1", 0).set("2", 5).in_the_end(TTL, "1", "1"),
-    "one that nobody knows of, decided late": Story().set("1", 0, NOBODY_KNOWS).set("2", 20).in_the_end(TTL, "1", "1"),
+    "one that nobody knows of, decided late": Story()
+    .set("1", 0, UNKNOWN_OUTCOME)
+    .set("2", 20)
+    .in_the_end(TTL, "1", "1"),
     "one that nobody knows of, not decided": Story().set("1", 0, None).set("2", 20).in_the_end(TTL, "2", "2"),
     "one that was refused": Story().set("1", 0).set("2", 20, NOT_DONE).in_the_end(TTL, "1", "1"),
     "plans one after the other": Story()
@@ -186,7 +189,7 @@ GOOD = {
     .commit("q", 0, NOT_DONE)
     .ran("p", 8, 50)
     .in_the_end(PLANS, None),
-    "an unknown one that began": Story().commit("p", 0, NOBODY_KNOWS).ran("p", 200, 300).in_the_end(PLANS, None),
+    "an unknown one that began": Story().commit("p", 0, UNKNOWN_OUTCOME).ran("p", 200, 300).in_the_end(PLANS, None),
     "an unknown one that did not": Story().commit("p", 0, None).commit("q", 20).ran("q", 25, 50),
     "one that moves nothing": Story().commit("p", 0, moves=False).in_the_end(PLANS, None),
     "one of which nobody knew that it lasts": Story().commit("p", 0, moves=False).ran("p", 5, 50),
@@ -249,7 +252,7 @@ class TestMetadata:
         assert findings.violations == []
 
     def test_an_operators_reply_is_classified_as_ok_failed_or_unknown(self) -> None:
-        assert [outcome_of(reply) for reply in (DONE, NOT_DONE, NOBODY_KNOWS)] == [OK, FAILED, UNKNOWN]
+        assert [outcome_of(reply) for reply in (DONE, NOT_DONE, UNKNOWN_OUTCOME)] == [OK, FAILED, UNKNOWN]
         assert outcome_of(Failure("caller", "another plan is under way")) == FAILED
 
     def test_the_operator_log_refuses_a_reused_value_and_a_second_reply(self) -> None:

@@ -11,7 +11,17 @@ from quorate_testing.sim.run import Outcome, SimOptions, Simulation, run
 from tests.simulation.tiers import tiers
 
 LINE = re.compile(r"FAULT  ([fdmj]\d+) (.*?): (.*)$")
-FREE_OF_STATE = ("partition", "one way", "isolate", "reset", "slow link", "slow node", "loss", "ring", "clock jump")
+STATE_INDEPENDENT_FAULTS = (
+    "partition",
+    "one way",
+    "isolate",
+    "reset",
+    "slow link",
+    "slow node",
+    "loss",
+    "ring",
+    "clock jump",
+)
 """Kinds of faults whose effect depends only on the seed, not on the state of the run."""
 
 
@@ -28,11 +38,11 @@ def options_for(kinds: tuple[str, ...], skipped: tuple[str, ...] = (), seconds: 
 
 @pytest.mark.parametrize("seed", tiers([1, 2, 3], extended=1))
 def test_leaving_out_some_faults_does_not_change_the_others(seed: int) -> None:
-    outcome, lines = faults_of(seed, options_for(FREE_OF_STATE))
+    outcome, lines = faults_of(seed, options_for(STATE_INDEPENDENT_FAULTS))
     assert len(outcome.occurred) >= 4, "there is something to leave out"
     assert outcome.occurred == [name for name, _, _ in lines]
     skipped = tuple(outcome.occurred[::2])
-    without, left = faults_of(seed, options_for(FREE_OF_STATE, skipped))
+    without, left = faults_of(seed, options_for(STATE_INDEPENDENT_FAULTS, skipped))
     assert left == [line for line in lines if line[0] not in skipped]
     assert without.occurred == outcome.occurred[1::2]
 

@@ -45,7 +45,7 @@ async def each(items: Any) -> AsyncIterator[Any]:
         yield item
 
 
-async def unless_stalled(write: Callable[[], Awaitable[object]]) -> None:
+async def repeat_if_stalled(write: Callable[[], Awaitable[object]]) -> None:
     """Run `write`, which the nodes keep refusing, and repeat it if a stall of the machine made an attempt time out.
 
     The last attempt has only 50 ms. If it takes longer, the client rightly reports an unknown outcome.

@@ -23,7 +23,7 @@ TAKES = [
 ]
 
 
-def left_in_doubt(cluster: RedisCluster, take: str) -> Session:
+def start_pop_in_doubt(cluster: RedisCluster, take: str) -> Session:
     """Run the command `take`, and isolate `first` once only it has stored the removal. Returns the waiting client."""
     transmit = cluster.transmit
 
@@ -89,7 +89,7 @@ def work_through_faults(cluster: RedisCluster, seed: int, take: str) -> list[Any
     return replies
 
 
-def taken_in(reply: Any) -> list[bytes]:
+def popped_values_in_error(reply: Any) -> list[bytes]:
     """Return the popped values that an UNKNOWN error lists after `taken=`, or an empty list for any other reply."""
     _, found, taken = str(reply).rpartition("; taken=")
     return [unquote_to_bytes(one) for one in taken.split(",")] if found and str(reply).startswith("UNKNOWN") else []

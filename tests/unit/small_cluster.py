@@ -33,7 +33,7 @@ from quorate.node.node import Node
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from quorate_testing.sim.cluster.cluster import table_with
+from quorate_testing.sim.cluster.cluster import bucket_table_with_defaults
 from tests.unit.small_machine import DictEngine, Ports, World
 
 _wire = msgspec.msgpack.Encoder()
@@ -494,7 +494,11 @@ def _first_ring(members: tuple[Member, ...], partitions: int) -> StagedRing:
 
 def founding(ring: StagedRing, defaults: BucketProperties | None, level: int = FEATURE_LEVEL_MAX) -> RingValue:
     """Return the first metadata of a cluster, with `defaults` or those that follow from its size."""
-    table = table_with(defaults) if defaults is not None else BucketTable(copies_for(hosts_of(ring.members)))
+    table = (
+        bucket_table_with_defaults(defaults)
+        if defaults is not None
+        else BucketTable(copies_for(hosts_of(ring.members)))
+    )
     return to_value(ClusterMetadata(ring, table, secrets=[SECRET]).at_level(level), 0)
 
 

@@ -6,7 +6,7 @@ import base64
 from functools import lru_cache
 
 from quorate.metadata import users
-from quorate.metadata.users import SALT_BYTES, PasswordHash, User, hash_slowly
+from quorate.metadata.users import SALT_BYTES, PasswordHash, User, hash_with_scrypt
 
 users._N = 2
 
@@ -15,7 +15,7 @@ PASSWORD = "correct horse battery"
 
 @lru_cache
 def hashed(password: str = PASSWORD, salt: int = 1) -> PasswordHash:
-    return hash_slowly(password.encode(), salt.to_bytes(SALT_BYTES, "big"))
+    return hash_with_scrypt(password.encode(), salt.to_bytes(SALT_BYTES, "big"))
 
 
 def as_argument(found: PasswordHash) -> str:

@@ -15,7 +15,7 @@ from quorate.interface.store import ClusterAdmin
 from quorate.metadata.users import Account
 
 
-def readable_sizes(
+def permitted_bucket_sizes(
     store: ClusterAdmin, account: Account, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]
 ) -> None:
     run(_page(store, account, request), reply)

@@ -48,7 +48,7 @@ _FIELD_BYTES = len(":\r\n")
 _REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a refused body is read and discarded, so that its sender receives the error."""
-_NEVER_S = 10 * 365 * 86_400
+_KEEPALIVE_DISABLED_S = 10 * 365 * 86_400
 """Disables aiohttp's idle timer, which does not see the requests that bypass aiohttp. `HttpConnection.overdue` closes
 idle connections."""
 _MISSING = Refusal("no password was given")
@@ -88,7 +88,7 @@ class HttpServer(ServerState, web.Server):
             loop=self._loop,
             access_log=None,
             auto_decompress=False,
-            keepalive_timeout=_NEVER_S,
+            keepalive_timeout=_KEEPALIVE_DISABLED_S,
             max_line_size=limits.HTTP_LINE_BYTES_MAX,
             max_field_size=limits.HTTP_FIELD_BYTES_MAX,
             max_headers=limits.HTTP_FIELDS_MAX,
@@ -196,7 +196,7 @@ class HttpServer(ServerState, web.Server):
         call.check_right(need, values.get("bucket", b""))
         call.options = parse_query(query, route.in_query)
         for parameter in route.in_headers:
-            _take_header(call, parameter)
+            _parse_header_option(call, parameter)
         if route.changes:
             refuse_ignored_fields(call)
         try:
@@ -309,7 +309,7 @@ async def _send_long(call: Call, response: web.Response, body: bytes, changes: b
         raise
 
 
-def _take_header(call: Call, parameter: Parameter) -> None:
+def _parse_header_option(call: Call, parameter: Parameter) -> None:
     """Convert a header, if it is present, into an option. Raises `CallerError` if it is invalid or repeated."""
     found = call.request.headers.getall(parameter.name, ())
     if len(found) > 1 and parameter.name not in ("If-Match", "If-None-Match"):

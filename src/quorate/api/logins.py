@@ -33,8 +33,8 @@ from quorate.metadata.users import (
     Account,
     PasswordHash,
     User,
-    matching_random,
-    matching_slowly,
+    find_generated_password_match,
+    find_scrypt_match,
 )
 
 FREE_FAILURES: Final = 10
@@ -210,7 +210,7 @@ class Logins:
     def _generated_password_login(self, name: str, password: bytes) -> Login | None:
         """Return the login if `password` is one of the user's generated passwords, which need no rate limit."""
         user = self.users.get(name)
-        match = None if user is None else matching_random(password, user.passwords)
+        match = None if user is None else find_generated_password_match(password, user.passwords)
         return None if match is None else Login(self._accounts[name], match.salt)
 
     def _hash(self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]) -> None:
@@ -249,7 +249,7 @@ class Logins:
             for tell in entry.replies:
                 tell(outcome)
 
-        self._worker(lambda: matching_slowly(entry.password, hashes), done)
+        self._worker(lambda: find_scrypt_match(entry.password, hashes), done)
 
     def _refuse_queued_login(self, entry: _Entry) -> None:
         """Refuse a login that waits to be hashed."""

@@ -39,7 +39,7 @@ def has_sent_all(transport: asyncio.BaseTransport | None) -> bool:
     return encrypted and transport.is_closing() and not cast(asyncio.Transport, transport).get_write_buffer_size()
 
 
-def take_in_more(transport: asyncio.BaseTransport | None) -> None:
+def enlarge_receive_buffer(transport: asyncio.BaseTransport | None) -> None:
     """Give an authenticated TLS client a receive buffer of the normal size."""
     if transport is not None and transport.get_extra_info("sslcontext") is not None:
         set_socket_option(transport.get_extra_info("socket"), socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_RECEIVE_BYTES)

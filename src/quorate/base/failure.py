@@ -53,6 +53,6 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
         """The `Code` that matches `message`, or None. Callers must branch on this, never on the text."""
         return _CODES.get(self.message)
 
-    def may_pass_within(self, left_ms: float) -> bool:
+    def is_worth_retrying_within(self, left_ms: float) -> bool:
         """True if this failure was caused by replicas that are catching up, and `left_ms` is enough to try again."""
         return self.kind == "unavailable" and self.retry_after_ms == CATCH_UP_PAUSE_MS < left_ms / 3

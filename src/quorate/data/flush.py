@@ -89,7 +89,7 @@ class Flush:
 
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
-        await protection.check_deletion(self._session, filter(self._reaches, self._named))
+        await protection.check_deletion(self._session, filter(self._should_flush, self._named))
         transactional, always_writable = self._scope(True), self._scope(False)
         deleted = await self._delete_together(transactional) if transactional.buckets else 0
         if deleted is None and (failure := await self._drop(transactional)):
@@ -101,7 +101,7 @@ class Flush:
         """The `conflicts=none` buckets to empty, or the always-writable ones."""
 
         def is_wanted(bucket: bytes) -> bool:
-            return self._reaches(bucket) and self._is_transactional(bucket) == is_transactional
+            return self._should_flush(bucket) and self._is_transactional(bucket) == is_transactional
 
         if self._is_listing_needed or self._is_transactional(DEFAULTS) != is_transactional:
             named = matching(self._wildcards, self._named)
@@ -110,7 +110,7 @@ class Flush:
         known = matching(self._wildcards, [*databases.BUCKETS.values(), *self._named])
         return _Scope([*filter(is_wanted, self._names), *self._wildcards], list(filterfalse(is_wanted, known)))
 
-    def _reaches(self, bucket: bytes) -> bool:
+    def _should_flush(self, bucket: bytes) -> bool:
         session = self._session
         is_writable = session.account.writes(bucket) and session.store.bucket_properties(bucket).read_only is not True
         return is_writable and self._pattern.lists(bucket)
@@ -124,7 +124,7 @@ class Flush:
         session, store = self._session, self._session.database.store
         has_wildcards = any(map(is_wildcard, scope.buckets))
         # Cached table descriptions and client-side caches are invalidated only if the flush is a ring change.
-        has_tables = any(bucket.startswith(BUCKET_PREFIX) and self._reaches(bucket) for bucket in self._named)
+        has_tables = any(bucket.startswith(BUCKET_PREFIX) and self._should_flush(bucket) for bucket in self._named)
         if has_tables or store.notifications.interest & TRACKS:
             return None
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
@@ -154,7 +154,7 @@ class Flush:
         names = await session.outcome(few_to_write(session, self._pattern, COMMITTED_KEYS_MAX, only))
         if names is None or isinstance(names, Failure):
             return None
-        return [key for key in map(split_name, names) if self._reaches(key[0]) and self._is_transactional(key[0])]
+        return [key for key in map(split_name, names) if self._should_flush(key[0]) and self._is_transactional(key[0])]
 
     async def _drop(self, scope: _Scope) -> Failure | None:
         """Empty whole buckets. Returns a failure, without emptying any, if that is not possible now."""
@@ -178,7 +178,7 @@ class Flush:
         async for page in pages:
             page_count += 1
             keys = list(map(split_name, page))
-            wanted = {one: self._is_left(one) for one in dict(keys)}
+            wanted = {one: self._needs_key_deletes(one) for one in dict(keys)}
             keys = [key for key in keys if wanted[key[0]]]
             buckets = [ALL_BUCKETS if whole else bucket for bucket, _ in keys]
             seen.update(buckets)
@@ -200,6 +200,6 @@ class Flush:
             session.progress = f"at least {deleted} keys deleted, then"
         return deleted
 
-    def _is_left(self, bucket: bytes) -> bool:
+    def _needs_key_deletes(self, bucket: bytes) -> bool:
         is_emptied = bucket in self._dropped or (self._is_transactional(bucket) and not self._is_listing_needed)
-        return self._reaches(bucket) and not is_emptied
+        return self._should_flush(bucket) and not is_emptied

@@ -63,7 +63,7 @@ def condition_of_context(store: KeyStore, bucket: bytes, context: Context | None
     return IF_UNCHANGED if names_a_state else ALWAYS
 
 
-def require_lasting_kind(store: KeyStore, keys: Iterable[Key]) -> None:
+def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
     """Raise `Failed` if the keys' buckets are changing to `conflicts=none`. Call it before writing keys one by one.
 
     Other nodes may have switched already, and their clients rely on isolation.

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from quorate.base import steps
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.data.keys import Key, require_lasting_kind, require_writable
+from quorate.data.keys import Key, refuse_during_conversion, require_writable
 from quorate.data.session import Failed, Operation, Session, checked
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.requests import GetResult, PutResult
@@ -48,7 +48,7 @@ async def run(session: Session, source: Key, target: Key, body: Callable[[Sessio
     `remove_large`."""
     if session.workspace or source == target or session.spans([source, target]):
         return await atomically_if_possible(session, [source, target], body)
-    require_lasting_kind(session.store, [source, target])
+    refuse_during_conversion(session.store, [source, target])
     require_writable(session.store, [source, target])
     return await _with_locks(session, source, [source, target], body)
 

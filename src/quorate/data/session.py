@@ -273,7 +273,7 @@ class Session:
         else:
             answer = await steps.Wait(partial(self._sender_of(request), request))
         if type(answer) is Failure:
-            answer = await self._when_ready(self._sender_of(request), request, answer)
+            answer = await self._retry_until_ready(self._sender_of(request), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
                 answer = HAS_REGISTERS
@@ -286,7 +286,7 @@ class Session:
             self.note((request.bucket, request.key), events.UNNAMED)
         # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
         # still holds its locks.
-        if request.changes and not request.condition and self._feeds_waiters(request):
+        if request.changes and not request.condition and self._adds_to_awaited_key(request):
             self.pushed[request.bucket, request.key] = None
             if self.workspace is None:
                 await self.await_waiters()
@@ -305,7 +305,7 @@ class Session:
             request = replace(request, lock_token=self.lock_token)
         return request
 
-    def _feeds_waiters(self, request: PutRequest) -> bool:
+    def _adds_to_awaited_key(self, request: PutRequest) -> bool:
         is_awaited = self.database.store.transactions().is_awaited((request.bucket, request.key))
         return is_awaited and any(map(adds_data, request.changes))
 
@@ -360,9 +360,9 @@ class Session:
         """Send `request` to the store with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
-        return checked(await self._when_ready(ask, request, answer) if type(answer) is Failure else answer)
+        return checked(await self._retry_until_ready(ask, request, answer) if type(answer) is Failure else answer)
 
-    async def _when_ready(
+    async def _retry_until_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
     ) -> T | Failure:
         """Retry a request while replicas are catching up, its collection is being prepared, or a script holds its
@@ -373,7 +373,7 @@ class Session:
             is_preparing = answer.code in (Code.PREPARING, Code.KEY_HELD)
             limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
             left_ms = (self._ends_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
-            if not (answer.retry_after_ms < left_ms if is_preparing else answer.may_pass_within(left_ms)):
+            if not (answer.retry_after_ms < left_ms if is_preparing else answer.is_worth_retrying_within(left_ms)):
                 break
             await self.pause(answer.retry_after_ms)
             answer = await steps.Wait(partial(ask, replace(request, timeout_ms=self.left_ms())))

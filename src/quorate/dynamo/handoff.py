@@ -28,7 +28,7 @@ PASS_INTERVAL_MS = 1_000.0
 SLICE_HINTS = 16
 """The most hints that one iteration of the event loop sends. This bounds the delay for clients' requests."""
 HINT_TIMEOUT_MS = 5_000
-DETOUR_INTERVAL_MS = 60_000.0
+REDIRECT_INTERVAL_MS = 60_000.0
 """The time between two passes that redirect the hints of an absent replica."""
 
 
@@ -112,7 +112,7 @@ class Handoff:
             return False
         if 2 * sum(map(self._peers.connected, self._view.other_numbers)) + 2 < len(self._view.names):
             return False  # This node reaches only a minority, so it is probably the one that is cut off.
-        self._detour_ms[replica] = now_ms + DETOUR_INTERVAL_MS
+        self._detour_ms[replica] = now_ms + REDIRECT_INTERVAL_MS
         return True
 
     def _continue_delivery(self, delivery: Delivery) -> None:

@@ -25,7 +25,7 @@ from quorate.dynamo.versions.actor import member_of
 from quorate.dynamo.versions.record import EXPIRY_CHANGED, Elements, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.storage.element_types import Paged
-from quorate.values.elements.elements import COUNTER, has_names, value_elements
+from quorate.values.elements.elements import COUNTER, has_data_elements, value_elements
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import are_paged, paged_in
 from quorate.values.plain.results import got
@@ -69,7 +69,7 @@ def may_merge(record: Record, source: Source, copies: Sequence[Record], serialis
     return not (_may_have_forgotten(held.clock, record.clock) or _may_have_forgotten(record.clock, held.clock))
 
 
-def holds_expired_of(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
+def holds_elements_expired_in(record: Record, copies: Sequence[Record], now_ms: int) -> bool:
     """True if the replicas' `copies` hold collection elements that have expired according to the backed-up `record`.
 
     Restoring it would delete those elements, so the caller first checks whether their TTL was extended (`outlives`).
@@ -88,7 +88,7 @@ def outlives(copy: Record, record: Record, now_ms: int) -> bool:
     found = key_epoch_of(copy, now_ms)
     if not found.lives:
         return False
-    began = found.since if has_names(copy.elements) else found.siblings[0].time
+    began = found.since if has_data_elements(copy.elements) else found.siblings[0].time
     return began < key_epoch_of(record, now_ms).since
 
 

@@ -85,7 +85,7 @@ class LostDisks(NamedTuple):
                 # Every member has lost its disk, so a key survives only if some member copied it between two losses.
                 # That member has recorded the key's traces, so members that report unknown traces can be ignored.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
-            for name in _affected_among(metadata, _lost_with(metadata, emptied), traces):
+            for name in _affected_among(metadata, _losses_without(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
                 if entry.live <= until:
                     found.add(name)
@@ -106,13 +106,13 @@ class LostDisks(NamedTuple):
         if found.buckets:
             where = "any conflicts=none bucket" if found.spreads else "these buckets"
             return (
-                f"transactions could be half-applied in {some_listed(found.buckets)}, {cause}. The emptied nodes do"
+                f"transactions could be half-applied in {bucket_list(found.buckets)}, {cause}. The emptied nodes do"
                 f" not vote on {where}, so keys are unavailable. Either delete the named buckets with `quorate bucket"
                 f" delete` and restore a backup from before the loss, or {accept}"
             )
         if found.replaced:
             return (
-                f"transactions could be half-applied in the previous keys of {some_listed(found.replaced)}, {cause}."
+                f"transactions could be half-applied in the previous keys of {bucket_list(found.replaced)}, {cause}."
                 f" Either delete those keys with `quorate bucket prune`, or {accept}"
             )
         return ""
@@ -122,7 +122,7 @@ def _members(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
     return ", ".join(member.name for member in metadata.ring.members if member.number in numbers)
 
 
-def some_listed(names: Sequence[bytes]) -> str:
+def bucket_list(names: Sequence[bytes]) -> str:
     """Format bucket names for a message, and abbreviate a long list."""
     more = len(names) - BUCKETS_NAMED_MAX
     return format_bucket_names(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
@@ -148,10 +148,10 @@ def moves_any(
 def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
     """True if these members' lost disks may have held the only copies of a write to a `conflicts=none` bucket."""
     metadata = replace(metadata, buckets=metadata.read_table())
-    return any(metadata.buckets.properties(name).serialised for name in _lost_with(metadata, emptied))
+    return any(metadata.buckets.properties(name).serialised for name in _losses_without(metadata, emptied))
 
 
-def _lost_with(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, Extent]:
+def _losses_without(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, Extent]:
     ring = metadata.ring
     return extents(metadata, side_of(ring) if ring.transition is None else ring.transition.before, members)
 
@@ -252,5 +252,5 @@ def _message(names: list[bytes], reasons: list[str]) -> str:
         options = " ".join(f"--delete-bucket={shell_word(name)}" for name in shown)
         ways.append(f"add `{options}` to delete all their keys, and then restore a backup")
     ways.append("or add `--accept-partial-transactions` to keep the keys as they are")
-    where = f"transactions could remain half-applied in {some_listed(names)}"
+    where = f"transactions could remain half-applied in {bucket_list(names)}"
     return f"{where}. {'. '.join(reasons)}. Either {'; '.join(ways)}"

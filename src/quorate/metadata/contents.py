@@ -217,7 +217,7 @@ def encode_successor(base: RingValue, metadata: ClusterMetadata, forced: int) ->
     return to_value(replace(metadata, past=past), forced)
 
 
-def leaves_out(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
+def is_known_fork_of(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
     """True if `ring` does not descend from `older`. `past` holds the digests of the predecessors of `ring`.
 
     Also returns False if the answer is unknown. That happens if `past` does not reach back to `older`, or if `older`
@@ -244,7 +244,7 @@ def proposal_outcome(proposed: RingValue | None, newest: RingValue, metadata: Cl
         return ProposalOutcome.OPEN
     if newest == proposed or proposed.id.digest in metadata.past:
         return ProposalOutcome.DECIDED
-    replaced = newest.position == proposed.position or leaves_out(metadata.past, newest, proposed)
+    replaced = newest.position == proposed.position or is_known_fork_of(metadata.past, newest, proposed)
     return ProposalOutcome.PASSED_OVER if replaced else ProposalOutcome.UNKNOWN
 
 
@@ -316,7 +316,7 @@ def _check_tables(metadata: ClusterMetadata) -> None:
         raise PeerError(f"a received ring has an invalid bucket: {error}") from error
 
 
-def of_another_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:
+def as_detached_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, str]) -> RingValue:
     """Turn the ring `value` into that of a separate cluster with the id `cluster_id`, for `quorate detach`.
 
     The new secrets are derived from the old ones, and `peers` gives new peer addresses by member name. The result is

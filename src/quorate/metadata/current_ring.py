@@ -9,8 +9,8 @@ sent the newer ring. A request with a newer version is *parked* (queued) while t
 coordinator whose request was rejected waits for the newer ring (`when_newer`), and restarts its operation.
 
 A backup may date from when the cluster had only one host, so its ring omits the members that joined later. Those
-members try to connect once a second. So if a single-host store may have been restored, the node waits `HESITATION_MS`
-for them before it serves.
+members try to connect once a second. So if a single-host store may have been restored, the node waits
+`RESTORED_HOST_WAIT_MS` for them before it serves.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.ring.local_ring import LocalRing, VersionedRequest
-from quorate.metadata.contents import leaves_out, of_value, without_newer_secrets
+from quorate.metadata.contents import is_known_fork_of, of_value, without_newer_secrets
 from quorate.metadata.paxos.chain import RingChain, Verdict
 from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory, forgotten
 from quorate.metadata.paxos.protocol import Announcement, RingAsk, RingValue
@@ -46,7 +46,7 @@ BOOTSTRAPPED_KEY: Final = b"filled"
 PARKED_MESSAGES_MAX: Final = 8_192
 PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
-HESITATION_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
+RESTORED_HOST_WAIT_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
 """How long a single-host node that may have been restored from a backup waits for other members before it serves."""
 ASK_INTERVAL_MS: Final = 100.0
 """The minimum time between two requests to the same member for its ring."""
@@ -130,7 +130,7 @@ class CurrentRing(LocalRing):
     def start(self) -> None:
         """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
         if self.view.awaits_members:
-            self._ports.scheduler.call_later(HESITATION_MS, self._stop_waiting_for_peers)
+            self._ports.scheduler.call_later(RESTORED_HOST_WAIT_MS, self._stop_waiting_for_peers)
         if self._founding.position > self.chain.ring.position:
             self.learn(self._founding)
 
@@ -250,7 +250,7 @@ class CurrentRing(LocalRing):
             else:
                 self._waiting.append((version, go_on))
         self._unpark()
-        if view.is_member and leaves_out(metadata.past, ring, before):
+        if view.is_member and is_known_fork_of(metadata.past, ring, before):
             self.on_fork(before)
 
     # --- receiving and sending rings ---

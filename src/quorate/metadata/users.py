@@ -80,27 +80,29 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
 Users = Mapping[str, User]
 
 
-def hash_slowly(password: bytes, salt: bytes) -> PasswordHash:
+def hash_with_scrypt(password: bytes, salt: bytes) -> PasswordHash:
     """Hash a chosen password with scrypt. This is slow and releases the GIL, so call it in a thread."""
     return PasswordHash("scrypt", salt, hashlib.scrypt(password, salt=salt, n=_N, r=_R, p=_P, dklen=DIGEST_BYTES))
 
 
-def hash_random(password: bytes, salt: bytes) -> PasswordHash:
+def hash_generated_password(password: bytes, salt: bytes) -> PasswordHash:
     """Hash a generated password of 256 random bits with SHA-256."""
     return PasswordHash("sha256", salt, hashlib.sha256(salt + password).digest())
 
 
-def matching_random(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
-    return _matching_hash(password, [known for known in hashes if known.kind == "sha256"], hash_random)
+def find_generated_password_match(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
+    return _matching_hash(password, [known for known in hashes if known.kind == "sha256"], hash_generated_password)
 
 
-def matching_slowly(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
+def find_scrypt_match(password: bytes, hashes: Sequence[PasswordHash]) -> PasswordHash | None:
     """Return the scrypt hash in `hashes` that matches `password`, or None.
 
     If there is no scrypt hash, a dummy is checked, so that the time taken does not reveal this.
     """
     nothing = PasswordHash("scrypt", bytes(SALT_BYTES), b"")
-    return _matching_hash(password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_slowly)
+    return _matching_hash(
+        password, [known for known in hashes if known.kind == "scrypt"] or [nothing], hash_with_scrypt
+    )
 
 
 def _matching_hash(

@@ -224,7 +224,7 @@ def member_placement(joint: JointPlacement, self_number: int, regions: Mapping[i
     placement.may_act_as_fallback &= own in read_regions
     placement.neighbours = tuple([number for number in placement.other_write_replicas if regions[number] == own])
     if self_number in joint.copies:
-        _place_copy(placement, joint, self_number)
+        _adjust_for_non_voting_copy(placement, joint, self_number)
     elif placement.stores:
         # Run anti-entropy with one replica in each other region. Choose it by this node's position among the local
         # replicas, to spread the load.
@@ -235,7 +235,7 @@ def member_placement(joint: JointPlacement, self_number: int, regions: Mapping[i
     return placement
 
 
-def _place_copy(placement: Placement, joint: JointPlacement, self_number: int) -> None:
+def _adjust_for_non_voting_copy(placement: Placement, joint: JointPlacement, self_number: int) -> None:
     """Adjust `placement` for a node whose region keeps a copy of a `conflicts=none` bucket, but does not vote on
     writes.
 

@@ -18,14 +18,14 @@ from quorate.base.limits import ARRIVALS_MAX
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.values.crdt.missed_writes import put_writers
-from quorate.values.elements.elements import has_names
+from quorate.values.elements.elements import has_data_elements
 
 NOTHING_KNOWN: Final[VersionVector] = {}
 
 
 def _shows_race(known: VersionVector, theirs: Record) -> bool:
     """True if `theirs` covers a put that the clock `known` lacks, and other writes may have raced with that put."""
-    is_alone = len(theirs.siblings) == 1 and not has_names(theirs.elements) and descends(theirs.clock, known)
+    is_alone = len(theirs.siblings) == 1 and not has_data_elements(theirs.elements) and descends(theirs.clock, known)
     if is_alone and not covers(known, *theirs.siblings[0].dot):
         return False
     return bool(put_writers(theirs, known))

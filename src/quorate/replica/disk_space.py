@@ -79,7 +79,7 @@ class DiskWatch:
         """Enter or leave read-only mode according to the free space. Raises `StorageError`."""
         minimum = self._ports.options.disk_free_fraction_min
         try:
-            _keep_share(self._read_only_mode, self._ports.engine.free_fraction(), minimum)
+            _enforce_free_fraction(self._read_only_mode, self._ports.engine.free_fraction(), minimum)
         except StorageError as error:
             self._on_failed(error)
             raise
@@ -99,7 +99,7 @@ class DiskWatch:
         return max(1, sum(member.host == host and split_worker_name(member.name) is not None for member in members))
 
 
-def _keep_share(read_only_mode: ReadOnlyMode, free: float, minimum: float) -> None:
+def _enforce_free_fraction(read_only_mode: ReadOnlyMode, free: float, minimum: float) -> None:
     if free < minimum:
         reason = f"the disk is full: {free:.1%} free, and writes need {minimum:.1%}"
         if read_only_mode.enter(Cause.DISK_FULL, reason):

@@ -44,8 +44,8 @@ from quorate.values.crdt.sums import (
     with_observed_resets,
 )
 from quorate.values.elements.changes import EXCHANGE, PATCH, Change
-from quorate.values.elements.elements import has_names
-from quorate.values.elements.merge import before_each, unseen_elements
+from quorate.values.elements.elements import has_data_elements
+from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.values.expiry.late_extensions import expired_strings_to_keep, with_room
 from quorate.values.expiry.strings import as_blind, resolve_expiry
@@ -97,7 +97,9 @@ _CONVERTED: Final = (
     "the key has changed since this context was read, and so has its storage format or its bucket's conflicts "
     "setting, so increments could count twice; read the key again"
 )
-_NO_LOG: Final = "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
+_HYPERLOGLOG_OUTGROWN: Final = (
+    "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
+)
 _ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
 _TAKEN: Final = "another client has removed or changed its value in the meantime"
 
@@ -145,14 +147,14 @@ def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int
     return result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
 
 
-def _is_named(own: Sibling, here: Record, told: Context) -> bool:
+def _was_read_and_replaced(own: Sibling, here: Record, told: Context) -> bool:
     """True if a later write has read and replaced the put `own`. That write lists a hash of the put's dot or id. `here`
     is the local record, and `told` is what the replicas reported."""
     names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
-def _has_lost(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
+def _lost_to_later_timestamp(here: Record, new: Record, told: Context, last_write_wins: bool) -> bool:
     """True if the put is missing from the local record `here` only because another value had a later timestamp.
 
     `new` is `here` without the values that the put must replace, and `told` is what the replicas reported.
@@ -196,7 +198,11 @@ def _with_elements(
 def _has_replaced_all(here: Record, told: Context) -> bool:
     """True if the local record `here` holds at most one write, and covers all versions that the replicas reported in
     `told`."""
-    return len(without_losers(here.siblings)) <= 1 and not has_names(here.elements) and descends(here.clock, told.clock)
+    return (
+        len(without_losers(here.siblings)) <= 1
+        and not has_data_elements(here.elements)
+        and descends(here.clock, told.clock)
+    )
 
 
 def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
@@ -314,7 +320,7 @@ class NodeVersions(NewVersions):
             if record is not None and misses_register_write(record, seen):
                 raise CallerError(_CONVERTED)
             if record is not None and outgrows_log(record, seen):
-                raise CallerError(_NO_LOG)
+                raise CallerError(_HYPERLOGLOG_OUTGROWN)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
 
     def _repeat_result(
@@ -370,7 +376,7 @@ class NodeVersions(NewVersions):
         now_ms, unread = self._clock.wall_ms(), []
         if since and record is not None and not replaces_all:
             unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
-        free = before_each(unread, replaced) if unread else replaced
+        free = clock_excluding(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
             record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
         )
@@ -414,7 +420,7 @@ class NodeVersions(NewVersions):
         is_taken = False
         if own.operation or own.kind != TOMBSTONE:
             own = replace(own, operation=name_of_put(own))
-            is_taken = _is_named(own, here, told)
+            is_taken = _was_read_and_replaced(own, here, told)
         if is_taken and event is not None:
             raise CallerError(_TAKEN)
         if event is not None:
@@ -434,10 +440,10 @@ class NodeVersions(NewVersions):
             # than the replacing write, repeat the put.
             new = sync(here, Record(seen.clock, [], sent.elements))
             # If the put lost only to a later timestamp, repeating it must keep the elements written since.
-            has_lost = _has_lost(here, new, told, last_write_wins)
+            has_lost = _lost_to_later_timestamp(here, new, told, last_write_wins)
             if has_lost or context_of(here).time <= told.time or not (new.siblings or new.elements):
                 if not is_taken:
-                    return Redo(own, seen, before_each(kept, seen.clock) if kept or has_lost else None)
+                    return Redo(own, seen, clock_excluding(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
                     raise CallerError(_TAKEN)
                 # The write that read and replaced this put has also replaced the reported versions, so change nothing.
@@ -445,7 +451,7 @@ class NodeVersions(NewVersions):
         if last_write_wins:
             new = resolve_last_write_wins(new, True)
         operations = operations_of([one for one in new.siblings if one.operation == own.operation])
-        clock, resets = before_each(kept, seen.clock), context_resets_in(new.elements)
+        clock, resets = clock_excluding(kept, seen.clock), context_resets_in(new.elements)
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, resets, (own.actor,), operations)
         return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 

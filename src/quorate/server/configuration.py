@@ -328,7 +328,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
     for name in names:
         if text := getattr(configuration, name):
             parse_address(text, name)
-    _check_others(configuration)
+    _check_join_and_peers(configuration)
     for name in configuration.http_hosts:
         if not name or len(name) > LABEL_LENGTH_MAX or not name.isprintable() or any(mark in name for mark in "/: "):
             raise StartupError(f"http_hosts must be host names without a port; got '{name[:64]}'")
@@ -367,7 +367,7 @@ def check_configuration(configuration: NodeConfiguration) -> None:
         )
 
 
-def _check_others(configuration: NodeConfiguration) -> None:
+def _check_join_and_peers(configuration: NodeConfiguration) -> None:
     """Check the settings that name other nodes: `join` and `peers`."""
     for name in ("join", "peers"):
         addresses = getattr(configuration, name)

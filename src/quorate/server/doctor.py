@@ -35,7 +35,7 @@ from quorate.base.options import NodeOptions
 from quorate.metadata.workers import worker_name
 from quorate.net.address import join_address, split_address
 from quorate.server.addresses import is_loopback
-from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new, given_cluster, identify, refuse_retired
+from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new_node, given_cluster, identify, refuse_retired
 from quorate.server.cluster.joining import prepare
 from quorate.server.cluster.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.server.configuration import NodeConfiguration, cache_bytes
@@ -44,7 +44,7 @@ from quorate.server.directory.json_files import reason
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_free
 from quorate.server.process import FILES_WANTED
-from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.own_addresses import with_derived_addresses
 
 State = Literal["ok", "warning", "problem"]
 
@@ -137,10 +137,10 @@ def _expected_setup(configuration: NodeConfiguration) -> _ExpectedSetup:
     is_new = directory.identity() is None
     if is_new:
         check_newcomer(configuration)
-    configuration = settle_addresses(configuration, is_new)
+    configuration = with_derived_addresses(configuration, is_new)
     if (configuration.join or configuration.peers) and is_new:
         application = prepare(configuration, directory)
-        listen, told = addresses_of_new(configuration, application.settings.password)
+        listen, told = addresses_of_new_node(configuration, application.settings.password)
         given = given_cluster(configuration)
         members = [member.peer_address for member in given.ring.members] if given is not None else []
         what = "joins the cluster of" if configuration.join else "starts a cluster, or joins the running one, with"

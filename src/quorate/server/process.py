@@ -68,27 +68,27 @@ from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
 from quorate.server.cluster.identity import establish, identify, refuse_retired
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
-from quorate.server.cluster.ring_followers import RingCopy, SecretsInUse, credentials_of
+from quorate.server.cluster.ring_followers import ClusterFileUpdater, SecretsInUse, credentials_of
 from quorate.server.cluster.upgrading import upgrade_directory
 from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import (
     DataDirectory,
     Retirement,
-    keep_private,
     refuse_newer,
+    set_private_umask,
     workers_on_host,
 )
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
 from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port, wind_down
 from quorate.server.network.logins import make_logins
 from quorate.server.runtime.compactor import Compactor, follow_backlog
-from quorate.server.runtime.output import EventWriter, log_as
+from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.recorder import LoopLag, Recorder
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
-from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.own_addresses import with_derived_addresses
 from quorate.server.settings.reloading import ConfigurationReloader
 
 if TYPE_CHECKING:
@@ -121,12 +121,12 @@ def run_node(
     """
     if not configuration.data:
         raise StartupError("a node needs a data directory. Add --data DIR")
-    keep_private()
+    set_private_umask()
     refuse_newer(Path(configuration.data))
 
     def upgrade(locked: DataDirectory) -> None:
         if (identity := locked.identity()) is not None:
-            log_as(configuration, identity.name, attached)
+            configure_node_log(configuration, identity.name, attached)
         upgrade_directory(configuration, locked)
 
     options = (attached, wrap_engine, clock or SystemClock(), supervised, load)
@@ -168,14 +168,14 @@ class NodeProcess:
         configuration, directory = self.configuration, self.directory
         refuse_retired(directory.path)
         is_new = directory.identity() is None
-        settled = settle_addresses(configuration, is_new)
+        settled = with_derived_addresses(configuration, is_new)
         others = configuration.join or configuration.peers
         joins = bool(others) and is_new
         joined = wait_to_be_joined(settled, directory, self.attached) if joins else None
         if joins and joined is None:
             return 0
         standing = self._standing = identify(settled, directory, joined)
-        log_as(configuration, standing.identity.name, self.attached)
+        configure_node_log(configuration, standing.identity.name, self.attached)
         tls = self._tls = ClientTls.from_configuration(configuration)
         if others and not joins:
             check_membership(others, standing.identity, standing.cluster, peer_tls(configuration), configuration.secret)
@@ -189,7 +189,7 @@ class NodeProcess:
             establish(standing, directory)
             self._peer_certificate = PeerCertificate(configuration)
             self._reloading = ConfigurationReloader(configuration, self.load)
-            self._reloading.apply.append(lambda now: log_as(now, standing.identity.name, self.attached))
+            self._reloading.apply.append(lambda now: configure_node_log(now, standing.identity.name, self.attached))
             workers = workers_on_host(directory.path)
             self._cache_bytes = cache_bytes(configuration.cache_bytes_max, memory_bytes(), workers)
             self._events = EventWriter(standing.identity.name)
@@ -264,7 +264,7 @@ class NodeProcess:
         resp, http = self._make_interfaces(node, backups)
         node.ports.tasks.include(resp.tasks)
         node.ports.tasks.include(http.tasks)
-        self._make_changeable(node, resp, http)
+        self._follow_setting_changes(node, resp, http)
         recorder = _record_activity(node, resp, http, backups)
         lag = LoopLag(node.ports)
         http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
@@ -318,7 +318,7 @@ class NodeProcess:
 
         node.watch_ring(follow)
 
-    def _follow_ring(self, node: Node, transport: TcpTransport) -> RingCopy:
+    def _follow_ring(self, node: Node, transport: TcpTransport) -> ClusterFileUpdater:
         """Store each new ring in the cluster file, and pass new secrets and renewed certificates to the transport."""
         self._peer_certificate.use = transport.use_tls
         self._reloading.read_files.append(self._peer_certificate.reload)
@@ -327,11 +327,11 @@ class NodeProcess:
             SecretsInUse(self.configuration.secret, self.configuration.data, transport.use_credentials).on_ring
         )
         shared = self.configuration.cluster if self.supervised else ""
-        copy = RingCopy(self.directory, self._standing.cluster, self._standing.identity.number, shared)
+        copy = ClusterFileUpdater(self.directory, self._standing.cluster, self._standing.identity.number, shared)
         node.watch_ring(copy.on_ring)
         return copy
 
-    def _make_changeable(self, node: Node, resp: RespServer, http: HttpServer) -> None:
+    def _follow_setting_changes(self, node: Node, resp: RespServer, http: HttpServer) -> None:
         def apply(configuration: NodeConfiguration) -> None:
             node.set_limits(
                 configuration.value_bytes_max,
@@ -514,7 +514,7 @@ class NodeProcess:
 
     def _on_departed(self, node: Node) -> None:
         if node.storage.withheld.buckets:
-            self._stop_withholding(sorted(node.storage.withheld.buckets))
+            self._stop_with_withheld_buckets(sorted(node.storage.withheld.buckets))
             return
         identity, ring = self._standing.identity, node.ring()
         left = any(gone.id == identity.node_id for gone in ring.departed)
@@ -530,7 +530,7 @@ class NodeProcess:
         self._events.emit("retired", reason=reason)
         self._stopping.set()
 
-    def _stop_withholding(self, buckets: list[bytes]) -> None:
+    def _stop_with_withheld_buckets(self, buckets: list[bytes]) -> None:
         """Stop a removed node that has not handed over `buckets`. Its directory stays usable for a later handover."""
         log.warning(
             "this node was removed as lost, and is stopping. It has handed over all its data except %s, where that "

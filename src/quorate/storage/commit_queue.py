@@ -187,7 +187,7 @@ class CommitQueue:
                 return
             self._queued = {}
         try:
-            _tell(waiters, True)
+            _call_waiters(waiters, True)
         finally:
             if synced_waiters:
                 self._sync(synced_waiters)
@@ -209,7 +209,7 @@ class CommitQueue:
                 return
             if held_back:
                 self._sync(held_back)
-            _tell(waiters, not self.failed)
+            _call_waiters(waiters, not self.failed)
 
         try:
             self._engine.sync(synced)
@@ -219,10 +219,10 @@ class CommitQueue:
     def _fail(self, waiters: list[Waiter], error: StorageError) -> None:
         self.failed = True
         self._on_failure(error)
-        _tell(waiters, False)
+        _call_waiters(waiters, False)
 
 
-def _tell(waiters: list[Waiter], durable: bool) -> None:
+def _call_waiters(waiters: list[Waiter], durable: bool) -> None:
     """Call every waiter. If any of them raises, the last exception is raised afterwards."""
     failure: Exception | None = None
     for callback, argument in waiters:

@@ -46,7 +46,7 @@ from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.storage.element_types import Element, Expiry
-from quorate.values.elements.elements import COUNTER, expiry_elements, has_names, shown_type
+from quorate.values.elements.elements import COUNTER, expiry_elements, has_data_elements, shown_type
 from quorate.values.expiry.key_epochs import KeyEpoch, current_key_epoch, has_key_epochs, is_boundary, key_epoch_of
 from quorate.values.expiry.strings import with_bucket_expiry
 from quorate.values.pages.layout import hidden_before, is_paged
@@ -69,7 +69,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
         return record
     found = key_epoch_of(record, now_ms)
     if not found.siblings:
-        return _without_tombstones(record) if has_names(record.elements) else record
+        return _without_tombstones(record) if has_data_elements(record.elements) else record
     if winner(record.siblings).dot == found.siblings[-1].dot:
         return record
     dots = [sibling.dot for sibling in found.siblings]
@@ -96,7 +96,7 @@ def _with_latest_winning(record: Record, now_ms: int) -> Record:
 
 def _with_one_ttl(record: Record, now_ms: int) -> Record:
     """Rewrite `record` so that its collection keeps the same TTL after last-write-wins drops the older siblings."""
-    if not record.siblings or not has_names(record.elements) or not has_key_epochs(record.elements):
+    if not record.siblings or not has_data_elements(record.elements) or not has_key_epochs(record.elements):
         return record
     found = key_epoch_of(record, now_ms)
     if not found.siblings:
@@ -160,7 +160,7 @@ def without_revived_elements(record: Record, now_ms: int) -> Record:
     may know a longer TTL. A large collection in separate pages is removed here only if all its members have expired;
     `revived_members_before` handles the rest.
     """
-    if len(record.siblings) < 2 or not has_names(record.elements):
+    if len(record.siblings) < 2 or not has_data_elements(record.elements):
         return record
     still_expired = set(key_epoch_of(resolve_last_write_wins(record), now_ms).expired)
     revived = set(key_epoch_of(record, now_ms).expired) - still_expired

@@ -17,7 +17,7 @@ from quorate.base.errors import QuorateError
 from quorate_testing.bench.load import Bench, Load, Target
 
 NUMBER_BYTES: Final = 8
-VERIFIED_AT_ONCE: Final = 64
+VERIFY_CONCURRENCY: Final = 64
 ATTEMPTS: Final = 20
 PAUSE_S: Final = 0.25
 
@@ -70,7 +70,7 @@ class CheckedBench(Bench):
                         verdict.unread += attempt == ATTEMPTS
                         await asyncio.sleep(PAUSE_S)
 
-        await asyncio.gather(*(worker() for _ in range(VERIFIED_AT_ONCE)))
+        await asyncio.gather(*(worker() for _ in range(VERIFY_CONCURRENCY)))
         return verdict
 
     async def _put_any(self) -> None:

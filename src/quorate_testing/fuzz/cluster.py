@@ -33,7 +33,7 @@ from quorate_testing.sim.machine.disk import Disk
 from quorate_testing.sim.network.network import Network
 
 PARTITIONS: Final = 32
-WHOLE_LIMIT_MS: Final = 60_000
+RECOVERY_LIMIT_MS: Final = 60_000
 CALL_LIMIT_MS: Final = 20_000
 """A failed request is retried for this long, because nodes may still be recovering from the fuzzer's messages."""
 HINTS_LIMIT_MS: Final = 60_000
@@ -162,7 +162,7 @@ class FuzzCluster:
         }
 
     def _expect_service(self, when: str) -> None:
-        if not self.wait_until(self.whole, WHOLE_LIMIT_MS):
+        if not self.wait_until(self.whole, RECOVERY_LIMIT_MS):
             reasons = {
                 number: "down" if machine.node is None else machine.node.read_only_mode.reason or machine.node.lacking()
                 for number, machine in self.machines.items()

@@ -37,7 +37,7 @@ RESET_SHARE: Final = 0.02
 """Share of refused messages that close the connection. Production always closes it, but reconnecting is slow."""
 CONTEXT_MESSAGES: Final = 6
 
-IMPERSONATED: Final = frozenset({"a record's digest does not match its bytes"})
+EXPECTED_ERRORS: Final = frozenset({"a record's digest does not match its bytes"})
 """Errors that are not findings. They occur when a fuzzed read reuses the id of a real node's request, so that node
 receives a reply that it did not ask for.
 """
@@ -59,7 +59,7 @@ class HostilePeer:
     def __init__(self, seed: int, faults: Findings) -> None:
         self._seed = seed
         self._faults = faults
-        faults.expected = IMPERSONATED
+        faults.expected = EXPECTED_ERRORS
         self._rng = Streams(seed).stream("hostile")
         self._kinds = message_kinds()
         self._clusters_created = 0

@@ -15,7 +15,7 @@ from quorate_testing.fuzz.resp_port import NODES
 from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.base.random_streams import Streams
 
-CONNECTION_REQUESTS: Final = 30
+REQUESTS_PER_CONNECTION: Final = 30
 HEALTH_INTERVAL: Final = 5_000
 TURNS_MAX: Final = 40
 """Maximum iterations of the loop for one request."""
@@ -111,7 +111,7 @@ class HttpPort:
         server = HttpServer(self.world.node(1), machine.clock, machine.process, addresses=[HOST.decode()])
         socket = self._connect(server)
         for number in range(1, messages + 1):
-            if socket.settle() or self._rng.chance(1 / CONNECTION_REQUESTS):
+            if socket.settle() or self._rng.chance(1 / REQUESTS_PER_CONNECTION):
                 self.refused += socket.closed
                 socket.close()
                 socket.settle()

@@ -13,7 +13,7 @@ from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.base.random_streams import Streams
 
 PASSWORD: Final = "correct horse"
-CONNECTION_COMMANDS: Final = 40
+COMMANDS_PER_CONNECTION: Final = 40
 """A connection is replaced after about this many commands."""
 NODES: Final = 4
 """One more than the number of replicas, so that many commands are forwarded."""
@@ -124,7 +124,7 @@ class RespPort:
     def run(self, messages: int) -> None:
         """Send `messages` commands or fragments, and check that other clients are still served."""
         for number in range(1, messages + 1):
-            if self._socket.settle() or self._rng.chance(1 / CONNECTION_COMMANDS):
+            if self._socket.settle() or self._rng.chance(1 / COMMANDS_PER_CONNECTION):
                 self.refused += self._socket.closed
                 self._socket.close()
                 self._socket.settle()

@@ -46,7 +46,7 @@ async def settle(cluster: RealCluster) -> None:
 
 async def wait_filled(cluster: RealCluster, node: RealNode) -> None:
     """Wait until the other replicas have filled the empty store of `node`."""
-    await _poll_until(lambda: _bootstrapping_nodes(cluster, node), REPAIR_LIMIT_S, "partitions are not filled")
+    await _poll_until(lambda: _count_unfilled_partitions(cluster, node), REPAIR_LIMIT_S, "partitions are not filled")
 
 
 async def repair(node: RealNode, password: str) -> int:
@@ -101,7 +101,7 @@ async def _undelivered_hints(cluster: RealCluster) -> str:
     return ", ".join(kept)
 
 
-async def _bootstrapping_nodes(cluster: RealCluster, node: RealNode) -> int:
+async def _count_unfilled_partitions(cluster: RealCluster, node: RealNode) -> int:
     return int((await report(cluster, node))["partitions_being_filled"])
 
 

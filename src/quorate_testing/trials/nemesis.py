@@ -34,12 +34,12 @@ from quorate_testing.trials.workload import Workload
 LOST_HOST: Final = "lost-host"
 FENCE_LIMIT_S: Final = 30.0
 WRITES_REQUIRED: Final = 20
-CARRY_ON_LIMIT_S: Final = 30.0
+WRITES_RESUME_LIMIT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.1
 SLOW_PERIODS: Final = 4
 REBOOT_ABSENCE_MAX_S: Final = 25.0
 JUMP_MS: Final = 30_000
-LEAP_MS: Final = 3_600_000
+LARGE_JUMP_MS: Final = 3_600_000
 """The largest jump of a clock, far beyond the documented skew of a minute."""
 
 
@@ -295,11 +295,11 @@ async def _wait_until_fenced(scene: FaultTarget, victim: RealNode, witness: Real
 
 async def _check_writes_continue(scene: FaultTarget, fault: str) -> None:
     """Check that the other nodes still acknowledge writes."""
-    before, deadline = scene.workload.acknowledged, time.monotonic() + CARRY_ON_LIMIT_S
+    before, deadline = scene.workload.acknowledged, time.monotonic() + WRITES_RESUME_LIMIT_S
     while scene.workload.acknowledged < before + WRITES_REQUIRED:
         if time.monotonic() > deadline:
             done = scene.workload.acknowledged - before
-            message = f"{fault}, and {done} writes were acknowledged in {CARRY_ON_LIMIT_S:g} s"
+            message = f"{fault}, and {done} writes were acknowledged in {WRITES_RESUME_LIMIT_S:g} s"
             scene.violations.append(Violation(Check.AVAILABILITY, message))
             return
         await scene.load(POLL_INTERVAL_S, POLL_INTERVAL_S)
@@ -325,7 +325,7 @@ async def clock(scene: FaultTarget) -> None:
         await scene.load(0.1, 0.8)
         for victim in scene.victims():
             far = scene.rng.chance(0.4)
-            bound_ms = LEAP_MS if far else JUMP_MS
+            bound_ms = LARGE_JUMP_MS if far else JUMP_MS
             await _set_clock(victim, int(scene.rng.uniform(-bound_ms, bound_ms)))
             scene.count("clock leaps beyond the skew" if far else "clock jumps")
         scene.end_cycle()

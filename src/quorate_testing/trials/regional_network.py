@@ -153,7 +153,7 @@ class RegionalNetwork(Namespaces):
     def _make_bridge(self) -> None:
         for region in self.regions[1:]:
             command("ip", "link", "add", self._bridge_of(region), "type", "bridge")
-        self._start_line()
+        self._start_switch_process()
         for region in self.regions:
             bridge = self._bridge_of(region)
             command("ip", "link", "set", bridge, "up")
@@ -161,7 +161,7 @@ class RegionalNetwork(Namespaces):
             for number in (*self.hosts(region), self.clients(region)):
                 self._join(number, bridge)
 
-    def _start_line(self) -> None:
+    def _start_switch_process(self) -> None:
         fork = multiprocessing.get_context("fork")
         ours, theirs = fork.Pipe()
         wires = [self._wire(region) for region in self.regions]

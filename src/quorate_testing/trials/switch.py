@@ -86,9 +86,9 @@ class Switch:
                 self._forward(target, frame)
             elif self._waiting < WAITING_MAX:
                 self._waiting += 1
-                self._loop.call_later(delay_s, self._forward_due_frames, target, frame)
+                self._loop.call_later(delay_s, self._forward_delayed_frame, target, frame)
 
-    def _forward_due_frames(self, target: int, frame: bytes) -> None:
+    def _forward_delayed_frame(self, target: int, frame: bytes) -> None:
         self._waiting -= 1
         if not self._closed:
             self._forward(target, frame)

@@ -16,7 +16,7 @@ from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.validation import check_ring
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.current_ring import HESITATION_MS
+from quorate.metadata.current_ring import RESTORED_HOST_WAIT_MS
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.stages import next_stage
@@ -311,7 +311,7 @@ def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> Membe
             cluster.cut(number, other)
     for number in founders:
         cluster.join(number)
-    cluster.world.run(HESITATION_MS + 100)
+    cluster.world.run(RESTORED_HOST_WAIT_MS + 100)
     return cluster
 
 

@@ -259,7 +259,7 @@ def is_refused(reply):
     return isinstance(reply, Exception) and late_extensions._NO_ROOM in str(reply)
 
 
-def prolonged_at_a_cut_off_replica(creation):
+def persist_at_cut_off_replica(creation):
     """Return a cluster in which a cut-off replica has removed the key's TTL, and the key has expired on the others. The
     key is created after an earlier, brief disconnection."""
     cluster = tagged_cluster()
@@ -286,7 +286,7 @@ def heal(cluster):
 
 @pytest.mark.slow
 def test_expired_set_members_are_retained_while_another_replica_keeps_failing():
-    cluster = prolonged_at_a_cut_off_replica(f"{generations(0, 9, 25)}; SADD @ a")
+    cluster = persist_at_cut_off_replica(f"{generations(0, 9, 25)}; SADD @ a")
     for number in range(9, 9 + 2 * late_extensions.ALL_BOUNDARIES_MAX):
         assert cluster.call(cluster.second, on_numbered_key(0, generations(number, number + 1, 25))) == 1
         interrupt_the_third_replica(cluster)
@@ -301,7 +301,7 @@ def test_expired_set_members_are_retained_while_another_replica_keeps_failing():
 @pytest.mark.extended
 @pytest.mark.parametrize("write", WRITES)
 def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write):
-    cluster = prolonged_at_a_cut_off_replica("SET @ a")
+    cluster = persist_at_cut_off_replica("SET @ a")
     refused = []
     for _ in range(EXPIRED_STRINGS_MAX + 2):
         refused.append(is_refused(call_with_contexts(cluster, cluster.second, 0, write)))
@@ -318,7 +318,7 @@ def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write
 @pytest.mark.sources
 def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeypatch):
     monkeypatch.setattr(late_extensions, "EXPIRED_SUMS_MAX", 10)
-    cluster = prolonged_at_a_cut_off_replica("INCRBY @ 50")
+    cluster = persist_at_cut_off_replica("INCRBY @ 50")
     cluster.call(cluster.second, on_numbered_key(0, "INCR @; PEXPIRE @ 5; wait 10; " * 10 + "GET @"))
     assert is_refused(cluster.call(cluster.second, on_numbered_key(0, "INCR @")))
     assert cluster.call(cluster.second, on_numbered_key(0, "DEL @; INCR @")) == 1
@@ -360,7 +360,7 @@ def test_a_large_value_is_refused_until_retained_expired_values_can_be_dropped()
 
 @pytest.mark.parametrize("replacement", ["DEL @", "SET @ y GET"])
 def test_a_deleted_string_does_not_return_when_the_delete_races_with_appends(replacement):
-    cluster = prolonged_at_a_cut_off_replica("SET @ old")
+    cluster = persist_at_cut_off_replica("SET @ old")
     lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
     race(cluster, *[(0, cluster.second, on_numbered_key(0, line)) for line in lines])
     heal(cluster)

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.handoff import DETOUR_INTERVAL_MS
+from quorate.dynamo.handoff import REDIRECT_INTERVAL_MS
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
@@ -125,7 +125,7 @@ def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absen
         cluster.world.run(2 * AWAITED_MS if value == b"first" else AWAITED_MS - 1_000)
         assert cluster.hints() == expected
         cluster.come_back(write_replicas[2])
-        cluster.world.run(DETOUR_INTERVAL_MS)
+        cluster.world.run(REDIRECT_INTERVAL_MS)
 
 
 HOUR_MS = 3_600_000

@@ -15,7 +15,7 @@ from rocksdict import WriteBatch
 import quorate
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.rocksdb_logs import complete_records_bytes, disarm_records
+from quorate.adapters.storage.rocksdb_logs import complete_records_bytes, fix_blocking_records
 from quorate.base.errors import StartupError
 from quorate.base.ports import OpenReport, Space
 from quorate.dynamo.versions.record import decode_record
@@ -477,6 +477,6 @@ def test_an_intact_log_of_many_blocks_is_left_unchanged(folder: Path, sizes: lis
         engine.write([(Space.DATA, b"k", b"\x05" * size)])
     for log in (*(path / "rocksdb").glob("*.log"), *(path / "rocksdb").glob("MANIFEST-*")):
         content = log.read_bytes()
-        assert disarm_records(log) == [] and log.read_bytes() == content
+        assert fix_blocking_records(log) == [] and log.read_bytes() == content
         assert complete_records_bytes(log) == len(content)
     engine.close()

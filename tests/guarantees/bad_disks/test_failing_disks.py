@@ -212,7 +212,7 @@ def place(path: Path) -> Path:
     return path
 
 
-def made_anew(path: Path) -> None:
+def replace_directory(path: Path) -> None:
     path.rename(path.with_name("unmounted"))
     place(path)
 
@@ -220,7 +220,7 @@ def made_anew(path: Path) -> None:
 WAYS: dict[str, tuple[Callable[[Path], object], str]] = {
     "deleted": (shutil.rmtree, "is gone"),
     "unmounted": (lambda path: path.parent.rename(path.parent.with_name("elsewhere")), "is gone"),
-    "replaced": (made_anew, "another directory has taken the place"),
+    "replaced": (replace_directory, "another directory has taken the place"),
     "its files deleted": (lambda path: shutil.rmtree(path / "rocksdb"), "is gone"),
 }
 

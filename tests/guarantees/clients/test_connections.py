@@ -16,7 +16,7 @@ from quorate.client.connections import dns
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import held_port
 from tests.unit.client_fakes import CLOSE, CLUSTER_ID, HANG, FakeCluster, options
-from tests.unit.client_flavours import connected, unless_stalled
+from tests.unit.client_flavours import connected, repeat_if_stalled
 
 pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark.usefixtures("steady_clock")]
 
@@ -156,7 +156,7 @@ def test_a_write_with_a_lost_reply_stays_unknown_even_if_its_retries_are_refused
             with pytest.raises(OutcomeUnknown, match="lost"):
                 await db.bucket("b").put("k", 1)
             with pytest.raises(Unavailable):
-                await unless_stalled(lambda: db.bucket("b").put("k", 1))
+                await repeat_if_stalled(lambda: db.bucket("b").put("k", 1))
 
     with FakeCluster(2) as cluster:
         asyncio.run(main(cluster))

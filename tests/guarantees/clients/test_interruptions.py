@@ -136,7 +136,7 @@ def test_a_signal_handler_may_interrupt_a_waiting_call_and_use_the_client_itself
         signal.signal(signal.SIGUSR1, before)
 
 
-async def _each_has_its_own(bucket: Any) -> None:
+async def _assert_replies_match_keys(bucket: Any) -> None:
     async with asyncio.timeout(10):
         found = await asyncio.gather(*(bucket.get(key) for key in "abc"))
     assert [one.value for one in found] == ["a", "b", "c"]
@@ -194,7 +194,7 @@ def test_a_loop_over_results_may_be_interrupted_anywhere(
             if new_loop is uvloop.new_event_loop:  # uvloop stops one turn later, so a stop may still be pending.
                 with suppress(RuntimeError):
                     loop.run_until_complete(some_turns())
-            loop.run_until_complete(_each_has_its_own(bucket))
+            loop.run_until_complete(_assert_replies_match_keys(bucket))
             instruction += 3
         assert instruction > 100
         db._calls._session.traffic.check(0.0)  # The client's housekeeping makes this call every second.
@@ -223,7 +223,7 @@ def test_an_asyncio_task_that_uses_the_client_can_be_cancelled_at_any_time() -> 
                     ended = 0 if task.cancel() else ended + 1
                     await asyncio.wait([task])
                     _assert_counts_its_requests(db)
-                    await _each_has_its_own(bucket)
+                    await _assert_replies_match_keys(bucket)
                     turns += 1
             await _until_nothing_is_in_flight(db)
 

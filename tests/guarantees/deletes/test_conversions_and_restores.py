@@ -316,7 +316,9 @@ HISTORIES = pytest.mark.parametrize(
 )
 
 
-def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms: int = 0) -> RedisCluster:
+def write_to_isolated_replicas(
+    early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms: int = 0
+) -> RedisCluster:
     """Write to three isolated replicas, then heal. The first gets a string, and the second a later string. The third
     runs the commands `early` between those two writes, and `late` at the end."""
     cluster = tagged_cluster()
@@ -338,7 +340,7 @@ def three_sides(early: str, late: str = "", first_ttl_ms: int = 0, later_ttl_ms:
 def test_a_bucket_conversion_keeps_live_collection_elements(
     conflicts: str, early: str, late: str, read: str, expected: object
 ) -> None:
-    cluster = three_sides(early, late)
+    cluster = write_to_isolated_replicas(early, late)
     assert agreed_reply(cluster, read) == expected
     convert(cluster, conflicts)
     assert (agreed_reply(cluster, read), agreed_reply(cluster, "TTL @")) == (expected, -1)
@@ -351,7 +353,7 @@ def test_a_bucket_conversion_keeps_live_collection_elements(
 def test_a_restore_keeps_live_collection_elements(
     conflicts: str, early: str, late: str, read: str, expected: object
 ) -> None:
-    backup, target = backup_of(three_sides(early, late)), tagged_cluster(f"conflicts={conflicts}")
+    backup, target = backup_of(write_to_isolated_replicas(early, late)), tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for source in (None, Source.WRITABLE):
         restore(target, target.first, backup, source)
@@ -364,7 +366,7 @@ def test_a_restore_keeps_live_collection_elements(
 def test_a_converted_or_restored_key_keeps_its_ttl(
     conflicts: str, early: str, first_ttl_ms: int, later_ttl_ms: int
 ) -> None:
-    cluster = three_sides(early, "", first_ttl_ms, later_ttl_ms)
+    cluster = write_to_isolated_replicas(early, "", first_ttl_ms, later_ttl_ms)
     before = agreed_reply(cluster, "PEXPIRETIME @")
     convert(cluster, conflicts)
     assert (agreed_reply(cluster, "GET @"), agreed_reply(cluster, "PEXPIRETIME @")) == (b"1005", before)

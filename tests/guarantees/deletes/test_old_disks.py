@@ -13,7 +13,7 @@ from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import MembershipChange
-from quorate.metadata.current_ring import HESITATION_MS
+from quorate.metadata.current_ring import RESTORED_HOST_WAIT_MS
 from quorate.metadata.paxos.protocol import Announcement
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
@@ -60,7 +60,7 @@ def check_gone(cluster: MembershipCluster) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("machine_restarts", [False, True])
-@pytest.mark.parametrize("alone_ms", [0, HESITATION_MS + 100])
+@pytest.mark.parametrize("alone_ms", [0, RESTORED_HOST_WAIT_MS + 100])
 def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: bool, alone_ms: float) -> None:
     cluster = cluster_with_restored_founder(machine_restarts)
     if alone_ms:
@@ -91,7 +91,7 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted
     cluster.cut(1, 2)
     cluster.cut(1, 3)
     cluster.join(1)
-    cluster.world.run(HESITATION_MS / 2)
+    cluster.world.run(RESTORED_HOST_WAIT_MS / 2)
     cluster.heal()
     check_gone(cluster)
 
@@ -116,7 +116,7 @@ def test_a_restored_founder_revives_no_deleted_value_even_after_collecting_other
     cluster.cut(1, 2)
     cluster.cut(1, 3)
     cluster.join(1)
-    cluster.world.run(HESITATION_MS + 100)
+    cluster.world.run(RESTORED_HOST_WAIT_MS + 100)
     sweep(cluster, 1)
     cluster.world.run(alone_ms)
     assert place_of(cluster, KEY) in cluster.nodes[1].storage.stamps.stamps

@@ -44,7 +44,7 @@ from tests.unit.small_cluster import SmallCluster
 # --- All replicas must hold the tombstone, and no older message may be in flight. Compare riak_kv#311, #1777.
 
 
-def slow_third(cluster: SmallCluster) -> list[int]:
+def delete_missed_by_third(cluster: SmallCluster) -> list[int]:
     """Delete a key while the third replica misses the delete and its hint is lost. Returns the key's replicas."""
     write_replicas = cluster.preference_list(b"k")[0]
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
@@ -68,7 +68,7 @@ def slow_third(cluster: SmallCluster) -> list[int]:
 
 def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_replica() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = slow_third(cluster)
+    write_replicas = delete_missed_by_third(cluster)
     before = cluster.bodies(b"k")
     assert before[write_replicas[0] - 1] == before[write_replicas[1] - 1] != before[write_replicas[2] - 1]
     collect(cluster)
@@ -82,7 +82,7 @@ def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_repl
 
 def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_collected() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = slow_third(cluster)
+    write_replicas = delete_missed_by_third(cluster)
     place = next(place for place in cluster.engines[write_replicas[2]].data if place[0] == Space.DATA)
     stored = cluster.nodes[write_replicas[2]].storage.records.read(place[1])
     assert stored is not None
@@ -524,11 +524,11 @@ def _exchanging(initiator: int, peer: int) -> TransferScenario:
     return moving
 
 
-def compared_by_the_one_that_lacks_it() -> TransferScenario:
+def exchange_begun_by_receiver() -> TransferScenario:
     return _exchanging(1, 0)
 
 
-def compared_by_the_one_that_has_it() -> TransferScenario:
+def exchange_begun_by_holder() -> TransferScenario:
     return _exchanging(0, 1)
 
 
@@ -537,7 +537,7 @@ def compared_by_the_one_that_has_it() -> TransferScenario:
 @pytest.mark.parametrize("through", [0, 1, 2])
 @pytest.mark.parametrize(
     "begin",
-    [replica_being_filled, hints_being_delivered, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it],
+    [replica_being_filled, hints_being_delivered, exchange_begun_by_receiver, exchange_begun_by_holder],
 )
 def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], TransferScenario], through: int) -> None:
     steps = begin().run_on(STEPS_MAX)
@@ -553,9 +553,7 @@ def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], Tran
 
 @pytest.mark.slow
 @pytest.mark.sources
-@pytest.mark.parametrize(
-    "begin", [replica_being_filled, compared_by_the_one_that_lacks_it, compared_by_the_one_that_has_it]
-)
+@pytest.mark.parametrize("begin", [replica_being_filled, exchange_begun_by_receiver, exchange_begun_by_holder])
 def test_a_delete_survives_a_transfer_whose_receiver_never_got_it(begin: Callable[[], TransferScenario]) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
     steps = begin().run_on(STEPS_MAX)

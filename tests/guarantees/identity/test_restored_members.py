@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Witness
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin
-from quorate.metadata.current_ring import AWAITING_RING, HESITATION_MS, WIPED
+from quorate.metadata.current_ring import AWAITING_RING, RESTORED_HOST_WAIT_MS, WIPED
 from quorate.node.admin.peers.known_incarnations import SETTLED_MS
 from quorate.node.common.ring.voter_recovery import VOTER_WAIT_MS
 from quorate.server.cluster.cluster_file import (
@@ -23,7 +23,7 @@ from quorate.server.cluster.cluster_file import (
     write_cluster_file,
 )
 from quorate.server.cluster.identity import establish, identify
-from quorate.server.cluster.ring_followers import RingCopy
+from quorate.server.cluster.ring_followers import ClusterFileUpdater
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.guarantees.support.clusters import add_members
@@ -273,11 +273,11 @@ def restore_member(machine_restarts: bool) -> MembershipCluster:
 @pytest.mark.parametrize("machine_restarts", [False, True])
 def test_a_restored_founder_serves_once_the_other_members_have_connected(machine_restarts: bool) -> None:
     cluster = restore_member(machine_restarts)
-    cluster.world.run(HESITATION_MS / 2)
+    cluster.world.run(RESTORED_HOST_WAIT_MS / 2)
     for result in (cluster.get(1, KEY, 1), cluster.put(1, KEY, b"second", w=1)):
         assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", AWAITING_RING)
     cluster.heal()
-    cluster.run_until(lambda: cluster.nodes[1].serves, "it has the newest ring", HESITATION_MS / 4)
+    cluster.run_until(lambda: cluster.nodes[1].serves, "it has the newest ring", RESTORED_HOST_WAIT_MS / 4)
     assert cluster.nodes[1].ring() == cluster.nodes[2].ring()
     assert cluster.values(1, KEY) == [b"v"]
 
@@ -287,7 +287,7 @@ def test_a_restored_founder_serves_alone_if_there_are_no_others(machine_restarts
     """The node cannot tell that it once had peers, so it serves after a wait. Their data is merged when they
     connect."""
     cluster = restore_member(machine_restarts)
-    cluster.run_until(lambda: cluster.nodes[1].serves, "nobody has connected", HESITATION_MS + 100)
+    cluster.run_until(lambda: cluster.nodes[1].serves, "nobody has connected", RESTORED_HOST_WAIT_MS + 100)
     assert isinstance(cluster.put(1, b"alone", b"v"), PutResult)
     cluster.heal()
     cluster.run_until(lambda: cluster.nodes[1].ring() == cluster.nodes[2].ring(), "it has the newest ring")
@@ -373,7 +373,7 @@ def test_a_cluster_file_can_create_a_new_cluster_only_until_a_node_has_served_wi
     assert first.new_cluster and identify(configuration, directory).new_cluster, "it was killed before it served"
 
     async def serve() -> None:
-        copy = RingCopy(directory, first.cluster, 1)
+        copy = ClusterFileUpdater(directory, first.cluster, 1)
         copy.on_ring(first.cluster.founding())
         await copy.written()
 
@@ -395,7 +395,7 @@ def test_a_node_keeps_its_cluster_file_up_to_date(tmp_path: Path) -> None:
     write_cluster_file(directory.cluster_path, kept)
 
     async def follow(number: int) -> ClusterFile | None:
-        copy = RingCopy(directory, kept, number)
+        copy = ClusterFileUpdater(directory, kept, number)
         for ring in rings:
             copy.on_ring(ring)
         await copy.written()

@@ -237,7 +237,7 @@ def test_a_returning_sole_replica_does_not_report_a_key_written_in_its_absence_a
 # --- A new disk is complete only when it was compared with enough replicas. Compare m3#2458.
 
 
-def refilled_while_one_reboots(strict: str) -> SmallCluster:
+def cluster_with_stalled_bootstrap(strict: str) -> SmallCluster:
     """Return a cluster in which n1 and n3 acknowledged a write that n2 missed, n1 has a new disk, and n3 is down."""
     cluster = SmallCluster(anti_entropy=True)
     set_bucket(cluster, b"b", strict=strict)
@@ -256,7 +256,7 @@ def refilled_while_one_reboots(strict: str) -> SmallCluster:
 @pytest.mark.extended
 @pytest.mark.parametrize("strict", ["true", "false"])
 def test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down(strict: str) -> None:
-    cluster = refilled_while_one_reboots(strict)
+    cluster = cluster_with_stalled_bootstrap(strict)
     for number in (1, 2):
         read = cluster.get(number, b"k", r=2)
         assert isinstance(read, Failure) and read.kind == "unavailable"
@@ -285,7 +285,7 @@ def test_the_tests_catch_an_empty_store_that_answers_reads_before_it_is_filled()
 
 @pytest.mark.extended
 def test_new_keys_can_be_read_while_an_empty_disk_waits_for_its_bootstrap() -> None:
-    cluster = refilled_while_one_reboots("false")
+    cluster = cluster_with_stalled_bootstrap("false")
     assert isinstance(cluster.put(1, b"new", b"v"), PutResult)
     for number in (1, 2):
         assert cluster.values(number, b"new", r=2) == [b"v"]

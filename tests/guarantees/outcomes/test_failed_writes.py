@@ -125,7 +125,7 @@ def test_the_tests_catch_a_forwarded_write_that_is_applied_twice() -> None:
 KEY = b"k"
 
 
-def one_copy_out_of_reach() -> tuple[SmallCluster, list[int], list[int]]:
+def cluster_with_one_copy_left() -> tuple[SmallCluster, list[int], list[int]]:
     """Store a value on the first two replicas of a strict bucket while the third is down, then wipe the first. Returns
     the cluster, the replicas and the other nodes."""
     cluster = SmallCluster(5, anti_entropy=True)
@@ -150,7 +150,7 @@ def set_bucket(cluster: SmallCluster, bucket: bytes, **changes: str) -> None:
 def test_a_put_has_an_unknown_outcome_if_only_bootstrapping_replicas_acknowledge_it(
     raised_to: str, delete: bool
 ) -> None:
-    cluster, (first, second, third), others = one_copy_out_of_reach()
+    cluster, (first, second, third), others = cluster_with_one_copy_left()
     cluster.kill(second)
     cluster.join(third)
     cluster.join(first)
@@ -169,7 +169,7 @@ def test_a_put_acknowledged_during_a_ring_change_survives_although_replicas_are_
     delete: bool, quarter_ms: int
 ) -> None:
     """The ring may change at any moment of the put."""
-    cluster, (first, second, third), others = one_copy_out_of_reach()
+    cluster, (first, second, third), others = cluster_with_one_copy_left()
     cluster.delay_ms[second] = 400
     cluster.join(third)
     cluster.join(first)

@@ -15,7 +15,7 @@ from quorate.dynamo.requests import GetRequest
 from quorate.node.available.leases.messages import TakePrepare
 from quorate.values.requests import ForwardPut
 from tests.unit.api.resp.outages import KEY, Outage
-from tests.unit.pop_faults import TAKES, change_after_each_prepare, taken_in
+from tests.unit.pop_faults import TAKES, change_after_each_prepare, popped_values_in_error
 from tests.unit.redis_cluster import (
     AP,
     EU,
@@ -60,7 +60,7 @@ def test_the_error_of_a_failed_pop_carries_the_whole_popped_value(value: bytes) 
     client = Session(server=RespServer(cluster.nodes[cluster.second], ports, ports))
     hold_back(cluster, cluster.first, ForwardReply)
     client.connection.data_received(command("SET", on_key("@"), value) + command("GETDEL", on_key("@")))
-    assert taken_in(reply_to_cut_off_pop(cluster, client)) == [value]
+    assert popped_values_in_error(reply_to_cut_off_pop(cluster, client)) == [value]
 
 
 @pytest.mark.slow
@@ -69,7 +69,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
     cluster.call(cluster.first, on_key(f"SADD @ {b' '.join(members).decode()}"))
     delivered = cluster.call(cluster.second, on_key("SPOP @ 1400"))
     hold_back(cluster, cluster.first, ForwardReply)
-    named = taken_in(reply_to_cut_off_pop(cluster, send(cluster, cluster.second, on_key("SPOP @ 1400"))))
+    named = popped_values_in_error(reply_to_cut_off_pop(cluster, send(cluster, cluster.second, on_key("SPOP @ 1400"))))
     left = cluster.call(cluster.first, on_key("SMEMBERS @"))
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
@@ -88,7 +88,7 @@ def test_a_pop_cut_off_from_the_ordering_region_returns_its_element_in_the_error
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])
     client = send(cluster, 2, on_key("GETDEL @"))
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX + 2_000)
-    assert taken_in(client.replies()[0]) == [b"job"]
+    assert popped_values_in_error(client.replies()[0]) == [b"job"]
 
 
 @pytest.mark.slow

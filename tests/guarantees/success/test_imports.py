@@ -228,7 +228,7 @@ def test_imported_siblings_keep_their_order_across_disconnected_nodes_with_skewe
     assert reply_to_get(cluster, b"k") == VALUES[-1]
 
 
-class LaterIsFaster:
+class OutOfOrderSink:
     """A cluster that answers later rows sooner than earlier ones, and refuses the named lines."""
 
     def __init__(self, refused: tuple[int, ...]) -> None:
@@ -251,7 +251,7 @@ class LaterIsFaster:
 @pytest.mark.parametrize("refused", [(), (57, 58)])
 def test_the_last_of_several_import_rows_with_the_same_key_wins(tmp_path: Path, refused: tuple[int, ...]) -> None:
     body = b"".join(json.dumps({"id": "ann" if n % 3 else f"k{n % 2}", "n": n}).encode() + b"\n" for n in range(60))
-    sink = LaterIsFaster(refused)
+    sink = OutOfOrderSink(refused)
     wanted = Progress("b", "id", fingerprint(io.BytesIO(body)), 0, 0)
     journal = Journal.open(tmp_path / "journal", tmp_path / "rejects", wanted)
     importer = Importer(JsonRows(io.BytesIO(body), "id"), sink, journal, RetryWindow(1.0), concurrency=32)

@@ -162,7 +162,7 @@ def test_a_plan_that_cannot_finish_can_still_be_aborted() -> None:
 # --- One of two nodes is lost.
 
 
-def half_lost() -> MembershipCluster:
+def two_nodes_with_one_lost() -> MembershipCluster:
     cluster = MembershipCluster(1, anti_entropy=True)
     add_members(cluster, 2)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -171,7 +171,7 @@ def half_lost() -> MembershipCluster:
 
 
 def test_without_a_majority_commands_give_advice_immediately() -> None:
-    cluster = half_lost()
+    cluster = two_nodes_with_one_lost()
     node, leave = cluster.nodes[1], MembershipChange("leave", "n2", stopped=True)
     for command in (
         lambda reply: node.set_bucket(DEFAULTS, {"n": "1"}, reply),
@@ -186,7 +186,7 @@ def test_without_a_majority_commands_give_advice_immediately() -> None:
 
 
 def test_force_and_status_advise_resetting_n_until_writes_succeed_again() -> None:
-    cluster = half_lost()
+    cluster = two_nodes_with_one_lost()
     forced = cluster.call(lambda reply: cluster.nodes[1].force(["n2"], reply))
     assert isinstance(forced, Admin)
     assert "quorate bucket set --defaults n=default" in forced.document["warnings"][0]
@@ -208,7 +208,7 @@ def test_force_and_status_advise_resetting_n_until_writes_succeed_again() -> Non
 
 
 def test_adding_a_node_after_a_forced_removal_makes_the_cluster_writable_again() -> None:
-    cluster = half_lost()
+    cluster = two_nodes_with_one_lost()
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n2"], reply)), Admin)
     cluster.until_steady()
     add_members(cluster, 3)

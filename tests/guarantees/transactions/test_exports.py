@@ -438,8 +438,10 @@ def test_an_export_has_the_exact_total_on_stdout_and_in_a_file(monkeypatch: pyte
 
 
 def test_an_export_that_accepts_partial_transactions_takes_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    commands, command = [], exporter.WholeExport._command
-    monkeypatch.setattr(exporter.WholeExport, "_command", lambda *words: commands.append(words[1]) or command(*words))
+    commands, command = [], exporter.SnapshotExport._command
+    monkeypatch.setattr(
+        exporter.SnapshotExport, "_command", lambda *words: commands.append(words[1]) or command(*words)
+    )
     result = export(monkeypatch, {"conflicts": "none"}, "--accept-partial-transactions")
     assert result.exit_code == 0 and len(balances(result.stdout)) == 2 and "KV.SNAPSHOT" not in commands
     export(monkeypatch, {"conflicts": "none"})

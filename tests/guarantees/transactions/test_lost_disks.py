@@ -98,7 +98,7 @@ def five() -> TransferCluster:
     return cluster
 
 
-def torn_among_five(target: str = "b") -> tuple[TransferCluster, str]:
+def five_nodes_with_half_transfer(target: str = "b") -> tuple[TransferCluster, str]:
     """Return five nodes of which only n1 and n3 hold a transfer's credit, and the key that was credited."""
     cluster = TransferCluster(5, ("",))
     return cluster, tear(cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3}))
@@ -140,7 +140,7 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
 def test_after_two_of_five_nodes_lose_their_disks_only_keys_stored_on_both_are_refused(
     order: Sequence[int], pause_ms: float, target: str
 ) -> None:
-    cluster, credited = torn_among_five(target)
+    cluster, credited = five_nodes_with_half_transfer(target)
     start_empty(cluster, order, pause_ms)
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
@@ -149,7 +149,7 @@ def test_after_two_of_five_nodes_lose_their_disks_only_keys_stored_on_both_are_r
 
 
 def test_lost_disks_are_detected_even_if_the_cluster_file_claims_a_new_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, credited = torn_among_five()
+    cluster, credited = five_nodes_with_half_transfer()
     monkeypatch.setattr(small_cluster, "Node", lambda ports, **more: Node(ports, **{**more, "new_cluster": True}))
     start_empty(cluster, (1, 3))
     until_filled(cluster, credited)
@@ -196,7 +196,7 @@ def accept(cluster: TransferCluster, numbers: Sequence[int]) -> None:
 
 
 def held() -> tuple[TransferCluster, str]:
-    cluster, credited = torn_among_five()
+    cluster, credited = five_nodes_with_half_transfer()
     start_empty(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(3_000)
@@ -280,7 +280,7 @@ def test_a_bucket_blocked_by_lost_disks_keeps_its_replicas_and_its_kind() -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("joins", [False, True])
 def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins: bool) -> None:
-    cluster, credited = torn_among_five()
+    cluster, credited = five_nodes_with_half_transfer()
     lose(cluster, (1, 3))
     if joins:
         cluster.wait_to_join(6)
@@ -358,7 +358,7 @@ def test_the_operator_can_unblock_keys_by_accepting_partial_transactions() -> No
 
 @pytest.mark.extended
 def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remedy() -> None:
-    cluster, credited = torn_among_five()
+    cluster, credited = five_nodes_with_half_transfer()
     start_empty(cluster, (1, 3))
     until_filled(cluster)
     cluster.world.run(3_000)
@@ -496,7 +496,7 @@ def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are
 @pytest.mark.slow
 def test_a_bucket_stays_blocked_if_the_other_members_lose_their_disks_one_by_one() -> None:
     """Each new disk is filled from the others, so the debit outlives all disks that it was written to."""
-    cluster, credited = torn_among_five()
+    cluster, credited = five_nodes_with_half_transfer()
     for numbers in ([1, 3], [2], [4], [5]):
         start_empty(cluster, numbers)
         until_filled(cluster)

@@ -75,7 +75,7 @@ WORDS = {
     "consumer": one_of("ann", "bob", ""),
     "idle": one_of(0, 0, 1_000_000),
 }
-_OF_ONE_SERVER = (b"radix-tree-keys", b"radix-tree-nodes", b"idle", b"inactive", b"seen-time", b"active-time")
+_SERVER_SPECIFIC_FIELDS = (b"radix-tree-keys", b"radix-tree-nodes", b"idle", b"inactive", b"seen-time", b"active-time")
 _PROGRESS = (b"entries-read", b"lag")
 """Redis 7.0 miscounts these after unread entries were removed. `test_streams.py` compares them in other histories."""
 
@@ -87,12 +87,12 @@ def without(names: tuple[bytes, ...], reply: Any) -> Any:
         return reply
     if reply and isinstance(reply[0], bytes) and len(reply) in (3, 4) and isinstance(reply[-2], int):
         return [*reply[:-2], reply[-1]]  # A pending entry.
-    dropped = {at + step for at, part in enumerate(reply) if part in _OF_ONE_SERVER + names for step in (0, 1)}
+    dropped = {at + step for at, part in enumerate(reply) if part in _SERVER_SPECIFIC_FIELDS + names for step in (0, 1)}
     return [without(names, part) for at, part in enumerate(reply) if at not in dropped]
 
 
-def but_for_times(redis: Any, quorate: Any) -> bool:
+def equal_except_volatile_fields(redis: Any, quorate: Any) -> bool:
     return equal(without(_PROGRESS, redis), without(_PROGRESS, quorate))
 
 
-COMPARED = {"XINFO": but_for_times, "XPENDING": but_for_times}
+COMPARED = {"XINFO": equal_except_volatile_fields, "XPENDING": equal_except_volatile_fields}

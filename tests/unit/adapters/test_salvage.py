@@ -15,7 +15,7 @@ from quorate.adapters.storage import salvage as salvage_module
 from quorate.adapters.storage.directory_check import broken_files, restore_deleted_table
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_cutting_log, salvage
+from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_lossy_log_truncation, salvage
 from quorate.base.errors import DamagedBlock, DamagedStore, StorageError
 from quorate.base.ports import Space, Witness
 from tests.guarantees.support.damage import ram_folder
@@ -35,7 +35,7 @@ LATEST = {key: value for key, value in (LAYERS[0] | LAYERS[1] | LAYERS[2]).items
 
 def open_engine(path: Path) -> closing[RocksDbEngine]:
     prepare(path)
-    return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_cutting_log))
+    return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_lossy_log_truncation))
 
 
 @pytest.fixture(scope="module")

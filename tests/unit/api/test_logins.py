@@ -22,7 +22,7 @@ from quorate.api.logins import (
     Outcome,
     Refusal,
 )
-from quorate.metadata.users import SALT_BYTES, User, hash_random
+from quorate.metadata.users import SALT_BYTES, User, hash_generated_password
 from tests.unit.small_machine import Ports, World
 from tests.unit.user_examples import PASSWORD, SHOP, hashed, user
 
@@ -103,14 +103,14 @@ def test_all_clients_of_a_host_can_log_in_at_once() -> None:
 def test_a_generated_password_needs_no_slow_hash() -> None:
     """Applications can then log in while attackers keep the hashing thread busy, even hundreds after a restart."""
     lock_table = LockTable(held=True)
-    lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_random(b"random", bytes(SALT_BYTES))])})
+    lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_generated_password(b"random", bytes(SALT_BYTES))])})
     assert name_of(lock_table.check("shop", "random")) == "shop"
     assert lock_table.check("shop", "guess", ELSEWHERE) == [] and lock_table.hashes == 1
 
 
 def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     lock_table = LockTable()
-    lock_table.logins.renew({"shop": User(passwords=[hash_random(b"random", bytes(SALT_BYTES))])})
+    lock_table.logins.renew({"shop": User(passwords=[hash_generated_password(b"random", bytes(SALT_BYTES))])})
     for number in range(1_000):
         lock_table.check("shop", f"guess {number}")
     assert name_of(lock_table.check("shop", "random")) == "shop", "also for the first time, and at the same address"

@@ -11,7 +11,7 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import of_another_cluster, of_value, to_value
+from quorate.metadata.contents import as_detached_cluster, of_value, to_value
 from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.unit.membership_cluster import MembershipCluster
@@ -81,7 +81,7 @@ def test_the_feature_level_cannot_be_raised_during_a_membership_change():
 def test_new_and_detached_clusters_have_the_highest_feature_level(tmp_path: Path):
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     ring = read_cluster_file(tmp_path / "cluster.json").founding()
-    assert of_value(ring).level == of_value(of_another_cluster(ring, "d" * 32, {})).level == FEATURE_LEVEL_MAX
+    assert of_value(ring).level == of_value(as_detached_cluster(ring, "d" * 32, {})).level == FEATURE_LEVEL_MAX
 
 
 def test_a_ring_of_a_newer_version_is_refused():

@@ -13,7 +13,7 @@ from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerErr
 from quorate.base.keyspace import slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
 from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, get_reply, options
-from tests.unit.client_flavours import PATIENT_MS, connected, unless_stalled
+from tests.unit.client_flavours import PATIENT_MS, connected, repeat_if_stalled
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
@@ -219,7 +219,7 @@ def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None
         for node in cluster.nodes:
             node.script = scripted_replies(b"KV.PUT", b"-UNAVAILABLE 1 of 2 replicas answered; n2, n3 did not\r\n")
         with pytest.raises(Unavailable, match="n2, n3 did not"):
-            await unless_stalled(lambda: db.bucket("b").put("k", b"", timeout_ms=1_000))
+            await repeat_if_stalled(lambda: db.bucket("b").put("k", b"", timeout_ms=1_000))
 
     play(scenario)
 

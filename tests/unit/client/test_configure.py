@@ -30,7 +30,7 @@ def bucket_with(reply: Callable[[Command, float], bytes]) -> synchronous.Bucket:
     return synchronous.Bucket(calls, b"b", None)
 
 
-def bucket_that_shows(documents: list[dict[str, Any]]) -> synchronous.Bucket:
+def bucket_with_replies(documents: list[dict[str, Any]]) -> synchronous.Bucket:
     return bucket_with(lambda *_: json.dumps(documents.pop(0)).encode())
 
 
@@ -39,7 +39,7 @@ def status_of(*ring_versions):
 
 
 def test_configure_waits_for_a_long_change() -> None:
-    bucket = bucket_that_shows([CHANGING, CHANGING, {"conflicts": "none"}, status_of(7, 7)])
+    bucket = bucket_with_replies([CHANGING, CHANGING, {"conflicts": "none"}, status_of(7, 7)])
     assert bucket.configure(conflicts="none") == {"conflicts": "none"}
 
 
@@ -61,17 +61,17 @@ def test_configure_waits_until_every_reachable_node_has_the_change(before, chang
         status_of(7, 6, None),
         status_of(7, 7, None),
     ]
-    assert bucket_that_shows(documents).configure(**change) == after | {"bucket": "b"}
+    assert bucket_with_replies(documents).configure(**change) == after | {"bucket": "b"}
     assert not documents
 
 
 def test_configure_does_not_wait_for_a_node_that_is_down() -> None:
     changing = {"w": 2, "becomes": {"w": 1}}
-    assert bucket_that_shows([changing, status_of(7, None)]).configure(w=1) == changing
+    assert bucket_with_replies([changing, status_of(7, None)]).configure(w=1) == changing
 
 
 def test_configure_does_not_wait_for_the_change_of_another_call() -> None:
-    assert bucket_that_shows([CHANGING]).configure(ttl=60) == CHANGING
+    assert bucket_with_replies([CHANGING]).configure(ttl=60) == CHANGING
 
 
 def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_change() -> None:
@@ -86,6 +86,6 @@ def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_c
 
 
 def test_configure_reports_an_aborted_change() -> None:
-    bucket = bucket_that_shows([CHANGING, {"conflicts": "siblings"}])
+    bucket = bucket_with_replies([CHANGING, {"conflicts": "siblings"}])
     with pytest.raises(Unavailable):
         bucket.configure(conflicts="none")

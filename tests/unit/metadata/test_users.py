@@ -14,9 +14,9 @@ from quorate.metadata.users import (
     UserChange,
     changed_users,
     check_password,
-    hash_random,
-    matching_random,
-    matching_slowly,
+    find_generated_password_match,
+    find_scrypt_match,
+    hash_generated_password,
     users_document,
     without_passwords,
     without_user,
@@ -104,12 +104,12 @@ def test_an_unknown_user_cannot_be_changed_or_deleted() -> None:
 
 
 def test_passwords_are_found_by_their_hashes() -> None:
-    random = hash_random(b"random", bytes(SALT_BYTES))
+    random = hash_generated_password(b"random", bytes(SALT_BYTES))
     hashes = [OLD, random, NEW]
-    assert matching_slowly(PASSWORD.encode(), hashes) == OLD
-    assert matching_slowly(b"random", hashes) is None
-    assert matching_random(b"random", hashes) == random
-    assert matching_random(PASSWORD.encode(), hashes) is None
+    assert find_scrypt_match(PASSWORD.encode(), hashes) == OLD
+    assert find_scrypt_match(b"random", hashes) is None
+    assert find_generated_password_match(b"random", hashes) == random
+    assert find_generated_password_match(PASSWORD.encode(), hashes) is None
 
 
 def test_no_document_contains_a_password_hash() -> None:

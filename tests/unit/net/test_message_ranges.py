@@ -31,7 +31,7 @@ LIMITED_BY_THE_FRAME = [
     "Collection.elements",
 ]
 """Fields without a range, because it must always be possible to send a record that was once accepted."""
-CHECKED_AS_A_WHOLE = ["BucketTable", "BucketSettings"]
+VALIDATED_ELSEWHERE = ["BucketTable", "BucketSettings"]
 """`metadata.contents.of_value` validates these."""
 
 
@@ -63,7 +63,7 @@ def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
             for one in kind.types:
                 yield from unbounded(one, where)
         case inspect.StructType():
-            if kind.cls.__name__ not in CHECKED_AS_A_WHOLE:
+            if kind.cls.__name__ not in VALIDATED_ELSEWHERE:
                 for field in kind.fields:
                     yield from unbounded(field.type, f"{kind.cls.__name__}.{field.name}")
         case inspect.BoolType() | inspect.NoneType() | inspect.LiteralType() | inspect.EnumType():

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.sampling import SEED_VARIABLE, beyond_the_sample, pin_sample_seed, seed_of_the_sources
+from tests.sampling import SEED_VARIABLE, pin_sample_seed, seed_of_the_sources, unsampled_cases
 
 CASES = [
     SimpleNamespace(
@@ -20,7 +20,7 @@ CASES = [
 
 
 def sample(seed):
-    left_out = list(beyond_the_sample(CASES, str(seed)))
+    left_out = list(unsampled_cases(CASES, str(seed)))
     return {place for place, case in enumerate(CASES) if case not in left_out}
 
 

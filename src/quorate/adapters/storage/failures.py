@@ -41,7 +41,7 @@ def is_damage(error: Exception) -> bool:
     return is_corruption(error) or (os.strerror(errno.ENOENT) in text and _NAMES_A_FILE.search(text) is not None)
 
 
-def is_lock(error: Exception) -> bool:
+def is_lock_error(error: Exception) -> bool:
     """True if RocksDB reports that another process has the database open."""
     text = str(error)
     return "lock hold by current process" in text or "While lock file" in text
@@ -82,7 +82,7 @@ def damaged_store(path: Path, reason: str) -> DamagedStore:
 
 
 def open_error(path: Path, error: Exception) -> StartupError:
-    if is_lock(error):
+    if is_lock_error(error):
         return StartupError(
             f"the data directory {path} is in use by another process; stop that process, or use another --data "
             "directory"

@@ -46,7 +46,7 @@ def readable_pairs(
             start = start if key is None else key + b"\0"
         gap = Gap(space, start, _end_of_gap(snapshot, space, start, end))
         on_gap(gap)
-        for key in snapshot.keys_in_whole_tables(*gap):
+        for key in snapshot.keys_in_intact_tables(*gap):
             with suppress(DamagedBlock):
                 if (found := snapshot.get(space, key)) is not None:
                     yield key, found

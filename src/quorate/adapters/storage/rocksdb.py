@@ -37,8 +37,8 @@ from quorate.adapters.storage.rocksdb_options import (
     BLOCK_CACHE_BYTES_DEFAULT,
     FAMILY_NAMES,
     PINNED_BUFFERS_MAX,
-    STALLS_AT,
     WRITE_BUFFER_BYTES_DEFAULT,
+    WRITE_STALL_THRESHOLDS,
     bulk_read_options,
     lower_background_priority,
     open_files_max,
@@ -259,7 +259,7 @@ class RocksDbEngine:
         return max(
             int(family.property_value(name) or 0) / limit
             for family in self._families
-            for name, limit in STALLS_AT.items()
+            for name, limit in WRITE_STALL_THRESHOLDS.items()
         )
 
     def purge(self, space: Space) -> None:

@@ -4,7 +4,7 @@ A log consists of 32 KiB blocks of records: checksum (4 bytes), length (2), type
 for recycled log files. If a flipped bit produces such a type after an ordinary record, RocksDB's reader loops forever,
 before it looks at the checksum.
 
-`disarm_records` overwrites such a type with that of an ordinary record, and the checksum then decides whether the
+`fix_blocking_records` overwrites such a type with that of an ordinary record, and the checksum then decides whether the
 record is intact. Quorate never recycles log files, so an intact log is never changed.
 """
 
@@ -33,7 +33,7 @@ def blocking_records(log: Path) -> list[int]:
     return found
 
 
-def disarm_records(log: Path) -> list[int]:
+def fix_blocking_records(log: Path) -> list[int]:
     """Overwrite the record types in `log` that would make RocksDB hang, and return their offsets. Raises `OSError`."""
     found = blocking_records(log)
     if found:

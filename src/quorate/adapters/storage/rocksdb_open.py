@@ -16,9 +16,9 @@ from typing import Final
 
 from rocksdict import DBRecoveryMode, Options, Rdict
 
-from quorate.adapters.storage.failures import is_corruption, is_lock, open_error
+from quorate.adapters.storage.failures import is_corruption, is_lock_error, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, complete_records_bytes, disarm_records
+from quorate.adapters.storage.rocksdb_logs import blocking_records, complete_records_bytes, fix_blocking_records
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, SALVAGING_RECOVERY, STRICT_RECOVERY, options_for
 from quorate.base.errors import DamagedStore, NewerFormat
 
@@ -42,9 +42,9 @@ def open_database(
     directory = path / DATABASE_NAME
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        _refuse_without_current(directory)
-        _disarm_logs(directory)
-        cut = mark is not None and manifest_is_cut(directory, mark)
+        _require_current_file(directory)
+        _fix_blocking_log_records(directory)
+        cut = mark is not None and manifest_is_truncated(directory, mark)
     except OSError as error:
         raise open_error(path, error) from error
 
@@ -56,7 +56,7 @@ def open_database(
         try:
             database = attempt(STRICT_RECOVERY)
         except Exception as error:
-            if is_lock(error) or not is_corruption(error):
+            if is_lock_error(error) or not is_corruption(error):
                 raise
             torn = str(error)
             on_torn_log(path)
@@ -81,14 +81,14 @@ def manifest_of(directory: Path) -> Path | None:
     return directory / name if manifest_number(name) else None
 
 
-def manifest_is_cut(directory: Path, mark: HighWaterMark) -> bool:
+def manifest_is_truncated(directory: Path, mark: HighWaterMark) -> bool:
     manifest = manifest_of(directory)
     if manifest is None or manifest_number(manifest.name) != mark.manifest or not manifest.exists():
         return False
     return complete_records_bytes(manifest) < mark.manifest_bytes
 
 
-def _refuse_without_current(directory: Path) -> None:
+def _require_current_file(directory: Path) -> None:
     """Refuse a database whose file CURRENT is missing. RocksDB would create a new one, and delete the old files."""
     if (directory / "CURRENT").exists():
         return
@@ -100,10 +100,10 @@ def _refuse_without_current(directory: Path) -> None:
         )
 
 
-def _disarm_logs(directory: Path) -> None:
+def _fix_blocking_log_records(directory: Path) -> None:
     """Fix log records at which RocksDB's reader would hang (see `rocksdb_logs`)."""
     for file in sorted([*directory.glob("*.log"), *directory.glob("MANIFEST-*")]):
-        for offset in disarm_records(file):
+        for offset in fix_blocking_records(file):
             log.warning(
                 "the log record at offset %d in %s has a damaged type; it is kept only if its checksum is valid",
                 offset,

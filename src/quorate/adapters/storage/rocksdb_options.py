@@ -49,7 +49,7 @@ times the write buffer's size."""
 _READAHEAD_BYTES: Final = 256 * KIB
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
-_PORTION_INTERVAL_US: Final = 2_000
+_RATE_LIMIT_REFILL_US: Final = 2_000
 _FAIRNESS: Final = 10
 """The rate limiter normally serves flushes first, but gives compactions priority once in this many refills. This is
 RocksDB's default."""
@@ -59,7 +59,7 @@ _MEMTABLES_MERGED: Final = 4
 _MEMTABLE_BLOOM_RATIO: Final = 0.02
 """The size of a memtable's bloom filter relative to the memtable: about 15 bits for each small record."""
 TABLE_FILE_BYTES: Final = 64 * MIB
-_FLUSHES_MERGED: Final = 8
+_LEVEL0_COMPACTION_TRIGGER: Final = 8
 MERGE_BYTES_MAX: Final = 25 * TABLE_FILE_BYTES
 """The most that one compaction reads, apart from level 0, which it always reads in full. This is RocksDB's default."""
 _INFO_LOG_BYTES_MAX: Final = 1 * MIB
@@ -67,7 +67,7 @@ _MEMTABLES_MAX: Final = 5 * _MEMTABLES_MERGED + 1
 _UNMERGED_TABLES_MAX: Final = 48
 _UNMERGED_BYTES_MAX: Final = 128 * 1024 * MIB
 
-STALLS_AT: Final = {
+WRITE_STALL_THRESHOLDS: Final = {
     "rocksdb.num-immutable-mem-table": _MEMTABLES_MAX - 1,
     "rocksdb.num-files-at-level0": _UNMERGED_TABLES_MAX,
     "rocksdb.estimate-pending-compaction-bytes": _UNMERGED_BYTES_MAX,
@@ -108,7 +108,7 @@ def options_for(
     options.set_max_background_jobs(2)
     options.set_max_subcompactions(1)
     options.set_bytes_per_sync(1 * MIB)
-    options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _PORTION_INTERVAL_US, _FAIRNESS)
+    options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _RATE_LIMIT_REFILL_US, _FAIRNESS)
     # Otherwise, closing an iterator may delete table files on the event loop.
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_keep_log_file_num(2)
@@ -132,8 +132,8 @@ def family_options(cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_arena_block_size(256 * KIB)
     options.set_target_file_size_base(TABLE_FILE_BYTES)
     options.set_max_compaction_bytes(MERGE_BYTES_MAX)
-    options.set_level_zero_file_num_compaction_trigger(_FLUSHES_MERGED)
-    options.set_max_bytes_for_level_base(_FLUSHES_MERGED * TABLE_FILE_BYTES)
+    options.set_level_zero_file_num_compaction_trigger(_LEVEL0_COMPACTION_TRIGGER)
+    options.set_max_bytes_for_level_base(_LEVEL0_COMPACTION_TRIGGER * TABLE_FILE_BYTES)
     options.set_compression_type(DBCompressionType.lz4())
     options.set_block_based_table_factory(_table_options(cache))
     return options

@@ -35,7 +35,7 @@ just have descheduled the thread.
 """
 _SAMPLING_SHARE: Final = 0.001
 """The fraction of its time that the event loop may spend on cold reads that sample the disk's speed."""
-_OPENED_TOGETHER: Final = 16
+_TABLES_OPENED_PER_READ: Final = 16
 
 
 class RocksDbReads:
@@ -110,10 +110,10 @@ class RocksDbReads:
         """Open the table files in the background by reading one key of each. At startup, RocksDB opens only a few."""
 
         def read_all() -> None:
-            for first in range(0, len(keys), _OPENED_TOGETHER):
-                self._read(0, keys[first : first + _OPENED_TOGETHER])
+            for first in range(0, len(keys), _TABLES_OPENED_PER_READ):
+                self._read(0, keys[first : first + _TABLES_OPENED_PER_READ])
 
-        if len(keys) > _OPENED_TOGETHER:
+        if len(keys) > _TABLES_OPENED_PER_READ:
             self._submit(read_all)
 
     def stop(self) -> bool:

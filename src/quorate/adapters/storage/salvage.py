@@ -30,7 +30,7 @@ from quorate.adapters.storage.atomic_files import replace_file, sync_directory
 from quorate.adapters.storage.failures import damaged_store, explain_error
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
-from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_cut, manifest_of
+from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_truncated, manifest_of
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
     STRICT_RECOVERY,
@@ -68,7 +68,7 @@ def prepare(store: Path) -> None:
         note_if_log_is_short(store)
 
 
-def refuse_cutting_log(store: Path) -> None:
+def refuse_lossy_log_truncation(store: Path) -> None:
     """Raise `DamagedStore` if intact writes follow the damage in the log. RocksDB would discard them."""
     if _log_has_hole(store):
         raise damaged_store(store, "there is a damaged record in the middle of its log")
@@ -146,7 +146,7 @@ def _manifest_lacks_tables(store: Path) -> bool:
     clean, or that the manifest has become shorter.
     """
     database, marker, mark = store / DATABASE_NAME, read_marker(store), read_high_water_mark(store)
-    cut = mark is not None and manifest_is_cut(database, mark)
+    cut = mark is not None and manifest_is_truncated(database, mark)
     if not (cut or (marker is not None and marker.state == "closed" and manifest_of(database))):
         return False
     try:

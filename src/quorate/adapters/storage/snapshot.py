@@ -18,7 +18,7 @@ from rocksdict import AccessType, Options, Rdict
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.high_water_mark import manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, disarm_records
+from quorate.adapters.storage.rocksdb_logs import blocking_records, fix_blocking_records
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
@@ -90,7 +90,7 @@ class Snapshot:
             raise read_error(self._directory, error) from error
         return found
 
-    def keys_in_whole_tables(self, space: Space, start: bytes, end: bytes) -> Iterator[bytes]:
+    def keys_in_intact_tables(self, space: Space, start: bytes, end: bytes) -> Iterator[bytes]:
         """Yield the keys in the log and the intact tables. A damaged table may have replaced or deleted any of them."""
         with suppress(DamagedBlock):
             if self._whole_tables is None:
@@ -165,6 +165,6 @@ def _link(directory: Path, links: Path) -> None:
         if file.name in (SETTINGS_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
             continue  # RocksDB or its binding would overwrite this file through the link.
         if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
-            disarm_records(shutil.copyfile(file, links / file.name))
+            fix_blocking_records(shutil.copyfile(file, links / file.name))
         else:
             (links / file.name).symlink_to(file.absolute())

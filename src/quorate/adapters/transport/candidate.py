@@ -171,14 +171,14 @@ async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
     identity = Identity(
         "", CANDIDATE, node_id, "a member that starts", wire_version_min=FIRST_LEVEL, admits_lower_levels=True
     )
-    handshake = Handshake(Role.DIALER, identity, _NOTHING_PROVEN, {}, token_bytes(NONCE_BYTES))
+    handshake = Handshake(Role.DIALER, identity, _PLACEHOLDER_CREDENTIALS, {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         link.write(handshake.start() or b"")
         handshake.receive(await link.frame())
         return Hello(handshake.peer_cluster_id, handshake.peer_wall_ms, handshake.peer_level)
 
 
-_NOTHING_PROVEN = Credentials((b"no secret",))
+_PLACEHOLDER_CREDENTIALS = Credentials((b"no secret",))
 
 
 class _Link:

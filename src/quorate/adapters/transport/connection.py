@@ -298,7 +298,7 @@ class PeerConnection:
 
     def output_bytes(self) -> int:
         """Return the number of bytes that wait to be sent."""
-        return self._queued_bytes + (self._written_bytes() if self._transport is not None else 0)
+        return self._queued_bytes + (self._buffered_frame_bytes() if self._transport is not None else 0)
 
     # Receiving.
 
@@ -338,9 +338,9 @@ class PeerConnection:
         if not reply.returns_as:
             self.send(reply)
         elif self._address_check is None:
-            self._address_check = asyncio.get_running_loop().create_task(self._return(reply))
+            self._address_check = asyncio.get_running_loop().create_task(self._send_after_address_check(reply))
 
-    async def _return(self, reply: CandidacyReply) -> None:
+    async def _send_after_address_check(self, reply: CandidacyReply) -> None:
         reply = await check_identity_reply(reply, self.remote)
         self._address_check = None
         if not self.ended:
@@ -386,7 +386,7 @@ class PeerConnection:
             self._transport.write(header + body)
         else:
             self._buffer_unsent(header, body)
-        self._room_bytes = min(PEER_OUTPUT_BYTES_MAX - self._written_bytes(), MESSAGE_BYTES_MAX)
+        self._room_bytes = min(PEER_OUTPUT_BYTES_MAX - self._buffered_frame_bytes(), MESSAGE_BYTES_MAX)
         self.counters.frames_out += 1
 
     def _buffer_unsent(self, header: bytes, body: bytes) -> None:
@@ -404,7 +404,7 @@ class PeerConnection:
         self._held_bytes -= len(piece)
         self._transport.write(piece)
 
-    def _written_bytes(self) -> int:
+    def _buffered_frame_bytes(self) -> int:
         """Return the size of the encoded frames that still wait in buffers to be sent."""
         assert self._transport is not None
         return self._held_bytes + self._transport.get_write_buffer_size()
@@ -429,7 +429,7 @@ class PeerConnection:
         assert self._transport is not None
         if weight > MESSAGE_BYTES_MAX:
             log.error("a message of %d bytes for member %d is too large to send, and was dropped", weight, self.member)
-        elif queued_bytes + self._written_bytes() <= PEER_OUTPUT_BYTES_MAX:
+        elif queued_bytes + self._buffered_frame_bytes() <= PEER_OUTPUT_BYTES_MAX:
             return True
         return False
 

@@ -66,11 +66,11 @@ def _table_name(label: str, quoted: Callable[[], str]) -> str:
     try:
         name: str = checked_request(_TABLE_NAME_SHAPE, {"TableName": label})["TableName"]
     except TableError:
-        raise _bad_map(quoted(), "keys", *_NAME_RULES) from None
+        raise _map_constraint_error(quoted(), "keys", *_NAME_RULES) from None
     return name
 
 
-def _bad_map(quoted: str, part: str, *rules: str) -> TableError:
+def _map_constraint_error(quoted: str, part: str, *rules: str) -> TableError:
     rule = f"Map {part} must satisfy constraint: [{', '.join([f'Member must {rule}' for rule in rules])}]"
     return violations(f"Value '{quoted}' at 'requestItems' failed to satisfy constraint: {rule}")
 
@@ -171,7 +171,9 @@ async def batch_write_item(call: Call, request: Document) -> Document:
     if not parts:
         raise invalid("The requestItems parameter is required for BatchWriteItem")
     if not all(1 <= len(part) <= limits.BATCH_WRITES_MAX for part in parts.values()):
-        raise _bad_map(quoted(), "value", f"have length less than or equal to {limits.BATCH_WRITES_MAX}", _NOT_EMPTY)
+        raise _map_constraint_error(
+            quoted(), "value", f"have length less than or equal to {limits.BATCH_WRITES_MAX}", _NOT_EMPTY
+        )
     entries = [(label, entry) for label, part in parts.items() for entry in part]
     if len(entries) > limits.BATCH_WRITES_MAX:
         raise invalid("Too many items requested for the BatchWriteItem call")

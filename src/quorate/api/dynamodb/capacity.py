@@ -64,9 +64,9 @@ class CapacityMeter:
         return {"ConsumedCapacity": self.for_all_tables()["ConsumedCapacity"][0]} if self.is_wanted else {}
 
     def for_all_tables(self) -> Document:
-        return {"ConsumedCapacity": [self._of_table(name) for name in self._units]} if self.is_wanted else {}
+        return {"ConsumedCapacity": [self._consumed_by_table(name) for name in self._units]} if self.is_wanted else {}
 
-    def _of_table(self, name: str) -> Document:
+    def _consumed_by_table(self, name: str) -> Document:
         parts = self._units[name]
         document: Document = {"TableName": self.labels.get(name, name), **self._amount(sum(parts.values()))}
         for (kind, index), units in parts.items() if self._detail == "INDEXES" else ():

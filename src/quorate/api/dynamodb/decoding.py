@@ -24,9 +24,9 @@ from quorate.data.tables.limits import REQUEST_BYTES_MAX
 from quorate.data.tables.storage import estimate_json_size
 from quorate.data.tables.values import ITEM_TOO_LARGE, TOO_DEEP, checked_in_steps
 
-_NAMED_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
+_CHECKS_TABLE_NAME_FIRST: Final = ("CreateTable", "UpdateTable", "DeleteTable", "DescribeTable")
 """These operations have a special error message for a missing `TableName`."""
-_WITH_MANY_ITEMS: Final = ("BatchWriteItem", "TransactWriteItems", "BatchExecuteStatement", "ExecuteTransaction")
+_MULTI_ITEM_OPERATIONS: Final = ("BatchWriteItem", "TransactWriteItems", "BatchExecuteStatement", "ExecuteTransaction")
 _SINGLE_BYTES_MAX: Final = 4 * MIB
 """The limit on the JSON of one item, and of a request for one item. It bounds the time of one decoding step."""
 _PART_BYTES: Final = 256 * KIB
@@ -39,7 +39,7 @@ _NOT_UNICODE: Final = (
     "A string is not valid UTF-8. It may contain half of a surrogate pair, as after cutting an emoji in two. "
     "Cut strings between characters, or send the value as binary (B)"
 )
-_HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]")
+_HIGH_SURROGATE_ESCAPE: Final = re.compile(rb"\\u[dD][89abAB]")
 _ANY: Final = msgspec.json.Decoder()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
@@ -50,14 +50,14 @@ _PARTS_MAX: Final = 16
 """The most gzip members that one body may concatenate."""
 
 
-def small_request(shape: Shape, target: str, body: bytes) -> Document:
+def decode_small_request(shape: Shape, target: str, body: bytes) -> Document:
     """Decode and validate a request in one step. Raises `TableError`."""
     return _validate_request(shape, target, _decoded(_ANY, body))
 
 
-async def large_request(session: Session, shape: Shape, target: str, body: bytes) -> Document:
+async def decode_large_request(session: Session, shape: Shape, target: str, body: bytes) -> Document:
     """Decode and validate a request in steps. Raises `TableError`, or `Failed` if the node has no memory for it now."""
-    if len(body) > _SINGLE_BYTES_MAX and not target.endswith(_WITH_MANY_ITEMS):
+    if len(body) > _SINGLE_BYTES_MAX and not target.endswith(_MULTI_ITEM_OPERATIONS):
         raise invalid(ITEM_TOO_LARGE)
     long_steps = session.database.long_steps
     size = await long_steps.run(estimate_json_size(body))
@@ -65,7 +65,7 @@ async def large_request(session: Session, shape: Shape, target: str, body: bytes
         raise invalid("The request contains too many values. Send fewer items in each request")
     session.reserve(size.decoded_bytes)
     if size.values <= _FEW_VALUES and size.decoded_bytes - len(body) <= MIB:
-        return small_request(shape, target, body)
+        return decode_small_request(shape, target, body)
     request = _validate_request(shape, target, await long_steps.run(_decode_in_steps(shape, msgspec.Raw(body.strip()))))
     await long_steps.run(_check_values(shape, request, ""))
     return request
@@ -78,7 +78,9 @@ def _decoded(decoder: msgspec.json.Decoder[Any], text: bytes | msgspec.Raw) -> A
         raise invalid(TOO_DEEP) from None
     except ValueError as error:
         # Near the end of the text, the decoder reports a lone surrogate as truncated input.
-        is_text = "surrogate" in str(error) or ("truncated" in str(error) and _HALF_PAIR.search(memoryview(text)[-12:]))
+        is_text = "surrogate" in str(error) or (
+            "truncated" in str(error) and _HIGH_SURROGATE_ESCAPE.search(memoryview(text)[-12:])
+        )
         message = _NOT_UNICODE if is_text or isinstance(error, UnicodeError) else str(error)
         raise TableError("SerializationException", message) from None
 
@@ -86,7 +88,7 @@ def _decoded(decoder: msgspec.json.Decoder[Any], text: bytes | msgspec.Raw) -> A
 def _validate_request(shape: Shape, target: str, given: Any) -> Document:
     if not isinstance(given, dict):
         raise TableError("SerializationException", "The request is not a JSON object")
-    if given.get("TableName") is None and target.endswith(_NAMED_FIRST):
+    if given.get("TableName") is None and target.endswith(_CHECKS_TABLE_NAME_FIRST):
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     return checked_request(shape, given)
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from quorate.api.dynamodb import batches, items, queries, statements, streams, tables, transactions
 from quorate.api.dynamodb.call import Call, Document, Operation
-from quorate.api.dynamodb.decoding import large_request, small_request
+from quorate.api.dynamodb.decoding import decode_large_request, decode_small_request
 from quorate.api.dynamodb.definitions import ALTERNATIVES
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
@@ -39,7 +39,7 @@ _NAMESPACES: Final = {
         "com.amazon.coral.service",
     ),
 }
-_CAPITAL_MESSAGE: Final = (
+_ERRORS_WITH_CAPITALIZED_MESSAGE: Final = (
     "TransactionCanceledException",
     "IdempotentParameterMismatchException",
     "SerializationException",
@@ -63,7 +63,7 @@ class Reply(NamedTuple):
 
 def error_reply(error: TableError, status: int = 400) -> Reply:
     kind = f"{_NAMESPACES.get(error.kind, 'com.amazonaws.dynamodb.v20120810')}#{error.kind}"
-    message = "Message" if error.kind in _CAPITAL_MESSAGE else "message"
+    message = "Message" if error.kind in _ERRORS_WITH_CAPITALIZED_MESSAGE else "message"
     return Reply(status, {"__type": kind, message: str(error), **error.fields}, error.kind)
 
 
@@ -80,9 +80,9 @@ async def _respond(call: Call, target: str, body: bytes) -> Reply:
     try:
         operation = _operation(target)
         if len(body) <= LONG_JSON_BYTES:
-            request = small_request(operation.shape, target, body)
+            request = decode_small_request(operation.shape, target, body)
         else:
-            request = await large_request(call.session, operation.shape, target, body)
+            request = await decode_large_request(call.session, operation.shape, target, body)
         return Reply(200, await operation.run(call, request), "", request.get("TableName", ""))
     except TableError as error:
         is_older = target in OPERATIONS and OPERATIONS[target].has_older_wording

@@ -261,9 +261,9 @@ async def execute_transaction(call: Call, request: Document) -> Document:
             results.append(error)
     is_read, singles = _only_reads(verbs), transactions.without_mismatches(results)
     if is_read:
-        return ReadResult(await transactions.read_together(call, request, [single[:3] for single in singles]))
+        return ReadResult(await transactions.run_read_transaction(call, request, [single[:3] for single in singles]))
     parsed = [single.write for single in singles if single.write is not None]
-    return {"Responses": [], **await transactions.write_together(call, request, entries, parsed)}
+    return {"Responses": [], **await transactions.run_write_transaction(call, request, entries, parsed)}
 
 
 _STATEMENT: Final = {

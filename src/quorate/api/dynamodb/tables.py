@@ -28,7 +28,7 @@ def _is_retry(call: Call) -> bool:
     return call.attempt is not None and call.attempt.is_retry
 
 
-def _with_request(call: Call, table: Table) -> Table:
+def _with_request_id(call: Call, table: Table) -> Table:
     if call.attempt is None:
         return table
     return replace(table, requests=(*table.requests, call.attempt.request_id)[-_REQUESTS_KEPT:])
@@ -39,7 +39,7 @@ async def create_table(call: Call, request: Document) -> Document:
     now_ms = call.session.now_ms()
     origin = f"{request['TableName']} {call.catalog.node.self_number()} {now_ms} {call.session.database.random()}"
     table = definitions.new_table(request, str(uuid.UUID(bytes=xxh3_128_digest(origin.encode()), version=4)), now_ms)
-    table = await call.catalog.create(call.session, _with_request(call, table), _is_retry(call))
+    table = await call.catalog.create(call.session, _with_request_id(call, table), _is_retry(call))
     return {"TableDescription": describe(call, table, "CREATING")}
 
 
@@ -72,7 +72,7 @@ async def update_table(call: Call, request: Document) -> Document:
         before[:] = [table]
         if call.attempt is not None and call.attempt.is_retry and call.attempt.request_id in table.requests:
             return table
-        return _with_request(call, definitions.changed_table(table, request, call.session.now_ms()))
+        return _with_request_id(call, definitions.changed_table(table, request, call.session.now_ms()))
 
     table = await call.catalog.change(call.session, request["TableName"], change)
     if request.get("StreamSpecification", {}).get("StreamEnabled"):
@@ -108,7 +108,7 @@ async def list_tables(call: Call, request: Document) -> Document:
     return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
 
 
-async def _table_for_tags(call: Call, request: Document) -> Table:
+async def _table_of_resource_arn(call: Call, request: Document) -> Table:
     arn = request["ResourceArn"]
     match = TABLE_ARN.fullmatch(arn)
     if not arn.startswith("arn:"):
@@ -122,7 +122,7 @@ async def _table_for_tags(call: Call, request: Document) -> Table:
 
 
 async def tag_resource(call: Call, request: Document) -> Document:
-    name = (await _table_for_tags(call, request)).name
+    name = (await _table_of_resource_arn(call, request)).name
     if not request["Tags"]:
         raise invalid("Atleast one Tag needs to be provided as Input.")
     await call.catalog.change(call.session, name, lambda table: definitions.with_tags(table, request["Tags"]))
@@ -130,7 +130,7 @@ async def tag_resource(call: Call, request: Document) -> Document:
 
 
 async def untag_resource(call: Call, request: Document) -> Document:
-    name, removed = (await _table_for_tags(call, request)).name, set(request["TagKeys"])
+    name, removed = (await _table_of_resource_arn(call, request)).name, set(request["TagKeys"])
     if not removed:
         raise invalid("Atleast one Tag Key needs to be provided as Input.")
 
@@ -143,7 +143,9 @@ async def untag_resource(call: Call, request: Document) -> Document:
 
 async def list_tags_of_resource(call: Call, request: Document) -> Document:
     return {
-        "Tags": [{"Key": key, "Value": value} for key, value in (await _table_for_tags(call, request)).tags.items()]
+        "Tags": [
+            {"Key": key, "Value": value} for key, value in (await _table_of_resource_arn(call, request)).tags.items()
+        ]
     }
 
 
@@ -198,7 +200,7 @@ async def list_contributor_insights(call: Call, request: Document) -> Document:
 
 
 async def get_resource_policy(call: Call, request: Document) -> Document:
-    await _table_for_tags(call, request)
+    await _table_of_resource_arn(call, request)
     raise TableError(
         "PolicyNotFoundException",
         f"Resource-based policy not found for the provided ResourceArn: {request['ResourceArn']}",

@@ -37,10 +37,12 @@ _NO_ATTRIBUTES: Final = msgspec.Raw(b"{}")
 
 async def transact_write_items(call: Call, request: Document) -> Document:
     parsed = [await _parsed_entry(call, entry) for entry in request["TransactItems"]]
-    return await write_together(call, request, request["TransactItems"], parsed)
+    return await run_write_transaction(call, request, request["TransactItems"], parsed)
 
 
-async def write_together(call: Call, request: Document, entries: list[Document], parsed: list[ParsedWrite]) -> Document:
+async def run_write_transaction(
+    call: Call, request: Document, entries: list[Document], parsed: list[ParsedWrite]
+) -> Document:
     """Apply writes as one transaction. `entries` are the unparsed writes: a request that reuses a `ClientRequestToken`
     must have the same ones."""
     checked = without_mismatches([await _checked_entry(call, entry) for entry in parsed])
@@ -115,10 +117,10 @@ async def transact_get_items(call: Call, request: Document) -> Document:
     gets = [entry["Get"] for entry in request["TransactItems"]]
     clauses = [clauses_of(get) for get in gets]
     checked = without_mismatches([await _checked_get(call, get) for get in gets])
-    return await read_together(call, request, [(*one, its) for one, its in zip(checked, clauses, strict=True)])
+    return await run_read_transaction(call, request, [(*one, its) for one, its in zip(checked, clauses, strict=True)])
 
 
-async def read_together(call: Call, request: Document, gets: Sequence[tuple[Table, Item, Clauses]]) -> Document:
+async def run_read_transaction(call: Call, request: Document, gets: Sequence[tuple[Table, Item, Clauses]]) -> Document:
     """Read the items with these keys as one transaction."""
     keys = [table.key_of(key) for table, key, _ in gets]
     _check_distinct(keys)

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.guard import login_problem
-from quorate.api.http.problems import PROBLEM_TYPE, Problem, of_failure, overloaded
+from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem_of_failure
 from quorate.api.logins import WRONG, Login
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
@@ -96,7 +96,7 @@ class Call:
         session = Session(self.server.database, self.account, options)
         result: Result | Failure = await answer_of(lambda reply: session.run(operation(session), reply))
         if isinstance(result, Failure):
-            raise of_failure(result)
+            raise problem_of_failure(result)
         return result
 
     def hold(self, size: int) -> None:
@@ -133,7 +133,7 @@ async def ask(
     fault."""
     result = await answer_of(operation, *arguments)
     if isinstance(result, Failure):
-        raise of_failure(result, refused)
+        raise problem_of_failure(result, refused)
     return result
 
 

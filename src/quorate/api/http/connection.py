@@ -35,7 +35,7 @@ from quorate.api.http.guard import Guard
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
-from quorate.api.sockets import Timeouts, lacks_certificate, take_in_more
+from quorate.api.sockets import Timeouts, enlarge_receive_buffer, lacks_certificate
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.ports import Clock, Scheduler
@@ -99,7 +99,7 @@ class HttpConnection(web.RequestHandler):
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else ""
         self.transport.set_write_buffer_limits(limits.HTTP_PIECE_BYTES // 2)
         if not self._server.admit(self):
-            self._end_with(
+            self._close_with_problem(
                 Problem(
                     "overloaded",
                     "this node has reached its connection limit. Close unused connections, or use another node",
@@ -171,7 +171,7 @@ class HttpConnection(web.RequestHandler):
         self.head_bytes += len(data)
         # Refuse an oversized head without parsing it. The empty line that ends a head may be split between two reads.
         if len(data) > room and _END_OF_HEAD not in self._head_tail + data[: max(room, 0)]:
-            self._end_with(head_too_large())
+            self._close_with_problem(head_too_large())
             return
         self._head_tail = (self._head_tail + data[-3:])[-3:]
         super().data_received(data)
@@ -291,7 +291,7 @@ class HttpConnection(web.RequestHandler):
         if transport is not None:
             transport.abort()
 
-    def _end_with(self, problem: Problem) -> None:
+    def _close_with_problem(self, problem: Problem) -> None:
         if self.transport is not None:
             self.transport.write(raw_answer(problem, self._server.next_request_id()))
         self.force_close()
@@ -407,7 +407,7 @@ class ServerState:
         """Record that a request on this connection was authenticated as `login`."""
         if connection in self._unauthenticated:
             del self._unauthenticated[connection]
-            take_in_more(connection.transport)
+            enlarge_receive_buffer(connection.transport)
         if login != connection.login:  # The user or the password has changed.
             connection.login = login
             self.logins.log_login(login, connection.address)

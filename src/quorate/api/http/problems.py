@@ -101,7 +101,7 @@ class Problem(Exception):
         return msgspec.json.encode(document)
 
 
-def of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
+def problem_of_failure(failure: Failure, caller: str = "bad-request") -> Problem:
     """Translate a `Failure` of the store into a `Problem`. `caller` is the problem's kind if the caller is at fault."""
     missing = list(failure.missing)
     match failure.kind:

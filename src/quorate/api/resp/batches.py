@@ -26,7 +26,7 @@ from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.options import sort_clauses
 from quorate.api.resp.parser import held_bytes_of
 from quorate.api.resp.pipeline import NO_KEYS
-from quorate.api.resp.pops import until_known
+from quorate.api.resp.pops import run_until_outcome_known
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -43,7 +43,7 @@ _PUBLISH_COMMANDS: Final = ("publish", "spublish")
 _SCRIPT_COMMANDS: Final = ("script", "function")
 _COMMANDS_PER_STEP: Final = 1_024
 _ARGUMENTS_PER_STEP: Final = 8_192
-_IN_THE_MIDDLE: Final = (
+_CANNOT_JOIN_TRANSACTION: Final = (
     "nothing was done: '{}' cannot be part of a transaction, and cannot be moved out of this one. This applies to KV "
     "commands, commands on all keys, and commands that also use a key of an always-writable bucket. Send it before "
     "MULTI or after EXEC"
@@ -146,7 +146,7 @@ def _plan(
 ) -> Divided[_Plan | None]:
     """Decide which commands form the transaction. Returns None while a bucket that they name is changing to
     `conflicts=none`. Raises `CallerError`."""
-    uses = yield from _uses_of(connection, commands)
+    uses = yield from _key_usages_of(connection, commands)
     if uses is None:
         return None
     transaction = yield from _transaction_of(uses, bool(watched), connection.server.database.transaction_keys_max)
@@ -160,7 +160,7 @@ def _plan(
     return _Plan(transaction, first, again, (yield from _held_bytes(again)))
 
 
-def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _KeyUsage] | None]:
+def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _KeyUsage] | None]:
     """Return how each command uses keys, by its position, or None while a bucket is changing to `conflicts=none`."""
     table, properties = connection.server.commands.all, connection.store.bucket_properties
     uses: dict[int, _KeyUsage] = {}
@@ -188,7 +188,7 @@ def _uses_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided
                         transactional.add(key[0])
         except CallerError:
             continue  # The command fails when it runs.
-        if use := _use_of(command, keys, len(patterns), transactional):
+        if use := _key_usage_of(command, keys, len(patterns), transactional):
             # Equal `_KeyUsage` objects are shared, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
     # While a bucket changes to `conflicts=none`, other nodes may already run transactions in it.
@@ -218,7 +218,7 @@ def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[byt
     return [connection.present_name(pattern) for pattern in given if b"*" in pattern]
 
 
-def _use_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _KeyUsage | None:
+def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactional: set[bytes]) -> _KeyUsage | None:
     """Return how a command uses `conflicts=none` buckets, or None. The last `patterns` keys are SORT patterns."""
     writes, blocks = "write" in command.flags, BLOCKING in command.flags
     if command.name in _PUBLISH_COMMANDS or command.name in _SCRIPT_COMMANDS:
@@ -270,10 +270,10 @@ def _count_before_transaction(
         if place in inside:
             later.add(use)
         elif watched and use.writes and (use.keys is None or any(key in watched for key in use.keys)):
-            raise CallerError(_IN_THE_MIDDLE.format(use.name))
+            raise CallerError(_CANNOT_JOIN_TRANSACTION.format(use.name))
         elif not first and later.depend_on(use):
             if watched or place > min(inside):
-                raise CallerError(_IN_THE_MIDDLE.format(use.name))
+                raise CallerError(_CANNOT_JOIN_TRANSACTION.format(use.name))
             first = place + 1
         elif not first and not watched and use.name in _SCRIPT_COMMANDS and place < transaction.places[0]:
             first = place + 1  # This command must run first, because the transaction may call the script that it loads.
@@ -357,7 +357,9 @@ class _Batch:
 
         there = self._run_at_leader if len(places) <= _COMMANDS_PER_STEP else None
         failure = call.connection.sequence.refusal
-        failure = failure or await call.outcome(until_known(call, self._transaction.keys, body, self._watched, there))
+        failure = failure or await call.outcome(
+            run_until_outcome_known(call, self._transaction.keys, body, self._watched, there)
+        )
         if failure is not None:
             reply = encoded(failure)
             for place in [*places, *(one for one in self._transaction.publishing if one >= self._first)]:

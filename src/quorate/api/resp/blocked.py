@@ -45,7 +45,7 @@ from quorate.dynamo.versions.record_types import Context
 _ENDED: Final = Failure("caller", "the client has disconnected")
 _AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 """An internal failure that makes the attempt start again. The client never sees it."""
-_YIELD_MS: Final = 50
+_PREFERRED_KEY_WAIT_MS: Final = 50
 """A pop on several keys must prefer the first key that has elements. If a client is woken for a later key, it waits
 this long for its turn on the earlier one, which the clients ahead of it may empty first."""
 _LINES_PER_STEP: Final = 256
@@ -271,12 +271,12 @@ class BlockedClient:
             self._seen = {key: workspace.reads[key].context for key in keys}
         elif not self._may_take():
             raise Failed(_ENDED)
-        elif self._preferred is None and (earlier := await self._first_offer_before(keys[0])):
-            self._preferred, self._yields_until_ms = earlier, self._server.clock.monotonic_ms() + _YIELD_MS
+        elif self._preferred is None and (earlier := await self._first_nonempty_key_before(keys[0])):
+            self._preferred, self._yields_until_ms = earlier, self._server.clock.monotonic_ms() + _PREFERRED_KEY_WAIT_MS
             raise Failed(_AGAIN)
         return taken
 
-    async def _first_offer_before(self, key: Key) -> Key | None:
+    async def _first_nonempty_key_before(self, key: Key) -> Key | None:
         """Return the first key before `key` that has elements. One transaction may have filled several keys, and their
         wait queues wake in any order.
 
@@ -341,7 +341,7 @@ class BlockedClient:
             line.on_nothing(self._seen[line.key])
         elif not self._lines:
             self._joining.extend(self._seen.items())
-            self._join_some()
+            self._join_next_lines()
         self._proceed()
 
     def _proceed(self) -> None:
@@ -355,11 +355,11 @@ class BlockedClient:
 
     def _step(self) -> None:
         self._step_is_due = False
-        self._leave_some()
-        self._join_some()
+        self._leave_next_lines()
+        self._join_next_lines()
         self.advance()
 
-    def _join_some(self) -> None:
+    def _join_next_lines(self) -> None:
         """Join the wait queues of the next few keys. No write is missed, because each key is watched from the version
         that the client last read."""
         wanted = self if self._request.wanted is None else self._request.wanted
@@ -399,9 +399,9 @@ class BlockedClient:
         self._lines.clear()
         self._serving.clear()
         self._joining.clear()
-        self._leave_some()
+        self._leave_next_lines()
 
-    def _leave_some(self) -> None:
+    def _leave_next_lines(self) -> None:
         for key in list(islice(self._leaving, _LINES_PER_STEP)):
             self._leave(key)
         if self._leaving:
@@ -435,7 +435,7 @@ class BlockedClient:
         self._retry = Timer(self._server.scheduler, delay_ms, self.advance)
 
 
-async def pause_among_keys(call: Call, place: int) -> None:
+async def yield_between_keys(call: Call, place: int) -> None:
     """Yield to other requests after each batch of keys. Reads inside a transaction never yield by themselves."""
     if place and not place % limits.FAN_OUT_REQUESTS_MAX:
         await call.pause()

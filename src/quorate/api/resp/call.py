@@ -122,12 +122,14 @@ def announce_put(pending: PendingReply, request: PutRequest, result: PutResult |
         notifications.doubt()
 
 
-def repeat_if_unprepared(
+def retry_after_temporary_failure(
     pending: PendingReply, request: PutRequest, failure: Failure, reply: Callable[[PutResult | Failure], None]
 ) -> None:
     """Retry a fast-path write after a temporary failure, and pass any other failure to `reply`. A failure is temporary
     if a collection needs preparing first, a script holds the key, or replicas are catching up."""
-    if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.may_pass_within(REQUEST_TIMEOUT_DEFAULT_MS):
+    if failure.code not in (Code.PREPARING, Code.KEY_HELD) and not failure.is_worth_retrying_within(
+        REQUEST_TIMEOUT_DEFAULT_MS
+    ):
         reply(failure)
         return
     session = session_for(pending)

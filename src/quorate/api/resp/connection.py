@@ -39,7 +39,7 @@ from quorate.api.resp.pipeline import (
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
-from quorate.api.sockets import lacks_certificate, peer_closed, take_in_more
+from quorate.api.sockets import enlarge_receive_buffer, lacks_certificate, peer_closed
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
@@ -226,7 +226,7 @@ class RespConnection(Client):
             self.end_tracking()
             self.drop("subscribers_dropped")
             return False
-        if self._late or self._may_be_in_array():
+        if self._late or self._is_inside_exec_reply():
             self._late.append(body)
             self._late_bytes += len(body)
         else:
@@ -325,7 +325,7 @@ class RespConnection(Client):
     def _check_subscriptions(self) -> None:
         """Disconnect a subscriber that has lost the right to one of its channels, or it would silently miss
         messages."""
-        if self.subscriber is not None and not self.subscriber.may_stay(self.account):
+        if self.subscriber is not None and not self.subscriber.has_rights_to_subscriptions(self.account):
             self.end_subscriptions()
             self.close_after_replies()
 
@@ -415,7 +415,7 @@ class RespConnection(Client):
     def encrypted(self) -> bool:
         return self._transport is not None and self._transport.get_extra_info("sslcontext") is not None
 
-    def _may_be_in_array(self) -> bool:
+    def _is_inside_exec_reply(self) -> bool:
         """True while an EXEC may be running, or the elements of its reply are still being produced."""
         return self._parser.repeats or self.runs_alone
 
@@ -473,8 +473,8 @@ class RespConnection(Client):
     def flush(self) -> None:
         """Write all replies up to the first unfinished one, in a single write."""
         self.flush_due = False
-        if self._late_bytes and not self._may_be_in_array():
-            self._send_late()
+        if self._late_bytes and not self._is_inside_exec_reply():
+            self._send_held_messages()
         pending = self.pending
         bodies = []
         is_held = self.runs_alone and self._awaits_only_exec()
@@ -589,7 +589,7 @@ class RespConnection(Client):
             return False
         return sum([one.body is replies.QUEUED for one in pending]) == len(pending) - 2 and self._barrier is None
 
-    def _send_late(self) -> None:
+    def _send_held_messages(self) -> None:
         late, self._late, self._late_bytes = self._late, [], 0
         for body in late:
             self.reply(body)
@@ -625,7 +625,7 @@ class RespConnection(Client):
                 if arguments is None:
                     if self._reading_paused:
                         return self._end_pause(commands_run)
-                    self._note_partial(commands_run)
+                    self._track_partial_command(commands_run)
                     return False
                 if refuses_pops and self._would_pop(arguments):
                     # The node is stopping, so the client could not acknowledge a job that it popped now. Close the
@@ -682,7 +682,7 @@ class RespConnection(Client):
         if command.kind == NO_KEYS and command.name not in _ORDERED_WITHOUT_KEYS:
             self.start(command, arguments)
         elif self._parser.has_more or not self.key_order.free(ALL_KEYS) or self.sequence.refusal is not None:
-            if command.kind == READS and command.on_one_key and self._has_no_order(arguments[1]):
+            if command.kind == READS and command.on_one_key and self._reads_may_reorder(arguments[1]):
                 self.run_in_order(command, arguments, READS)
             elif command.in_sequence is not None:
                 self.run_in_order(command.in_sequence, arguments, IN_SEQUENCE)
@@ -693,7 +693,7 @@ class RespConnection(Client):
         else:
             self.run_in_order(command, arguments)
 
-    def _has_no_order(self, name: bytes) -> bool:
+    def _reads_may_reorder(self, name: bytes) -> bool:
         """True if reads of this key may overtake each other, because its bucket is read-only or eventually
         consistent."""
         try:
@@ -912,11 +912,11 @@ class RespConnection(Client):
         if log.is_slow(duration_ms):
             log.add(usage, arguments, duration_ms, self.server.clock.wall_ms(), self.address, self.name)
 
-    def _note_partial(self, commands_run: int) -> None:
+    def _track_partial_command(self, commands_run: int) -> None:
         """Start the timeout of a partly received command, or stop it once the command is complete."""
         if self.stranger and commands_run and self.authenticated:
             self.server.recognize(self)
-            take_in_more(self._transport)
+            enlarge_receive_buffer(self._transport)
         in_command = self._parser.in_command
         if in_command or self._counted_bytes or self.transaction is not None:
             self.count_memory()
@@ -971,7 +971,7 @@ class RespConnection(Client):
             self._parser.feed(bytes(self._read_ahead))
             self._read_ahead = bytearray()
             return True
-        self._note_partial(commands_run)
+        self._track_partial_command(commands_run)
         if self._input_ended:
             self.close_after_replies()
         elif not self._closing:

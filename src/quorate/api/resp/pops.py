@@ -123,7 +123,7 @@ class Pop(Generic[R]):
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
         if age_ms < limits.REQUEUE_MS_MAX:
             return True
-        if not self.may_have_taken or not _may_go_on_alone(self._call, self._began_ms):
+        if not self.may_have_taken or not _may_continue_without_client(self._call, self._began_ms):
             return False
         self._dismiss()
         return True
@@ -176,7 +176,7 @@ def will_undo(call: Call, keys: Sequence[Key]) -> bool:
     return call.taken is not None or can_requeue(call, keys)
 
 
-async def _take_for_good(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
+async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | None]]) -> T | None:
     taken = await take(call)
     if taken is not None and call.on_pop is not None:
         call.on_pop()
@@ -191,7 +191,7 @@ async def _take_always_writable(call: Call, keys: Sequence[Key], take: Taking[R]
         if taken is None or not call.has_left():
             return taken
         session = Session(call.connection.server.database)
-        session.keeps_resolving = partial(_may_go_on_alone, call, began_ms)
+        session.keeps_resolving = partial(_may_continue_without_client, call, began_ms)
         if failure := await taken.requeue(session):
             _report_loss(call, keys, failure)
         raise Failed(IN_DOUBT)
@@ -208,7 +208,7 @@ def _in_flight(call: Call) -> Iterator[None]:
         server.pops_in_flight -= 1
 
 
-def _may_go_on_alone(call: Call, began_ms: float) -> bool:
+def _may_continue_without_client(call: Call, began_ms: float) -> bool:
     """True if the node may keep working on a pop whose client no longer waits."""
     server = call.connection.server
     is_full = server.pops_in_flight > limits.ABANDONED_POPS_MAX
@@ -228,7 +228,7 @@ def _report_loss(call: Call, keys: Sequence[Key], failure: Failure) -> None:
     )
 
 
-async def _until_next(call: Call) -> None:
+async def _wait_until_reply_is_next(call: Call) -> None:
     """Wait until this command's reply is the next to be sent."""
     if call.workspace is not None or call.in_script:
         return
@@ -241,11 +241,11 @@ async def _until_next(call: Call) -> None:
 
 async def taking(call: Call, keys: Sequence[Key], take: Taking[R], there: Taking[R] | None = None) -> R | None:
     """Run a pop that does not block. Returns None if there is nothing to pop."""
-    await _until_next(call)
+    await _wait_until_reply_is_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
         return await _take_always_writable(call, keys, take)
     if not can_requeue(call, keys):
-        return await _take_for_good(call, take)
+        return await _take_without_undo(call, take)
     result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take, there))
     if isinstance(result, Failure):
         raise Failed(result)
@@ -253,7 +253,9 @@ async def taking(call: Call, keys: Sequence[Key], take: Taking[R], there: Taking
     return result
 
 
-async def from_first(call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int) -> queues.Popped | None:
+async def pop_from_first_nonempty(
+    call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int
+) -> queues.Popped | None:
     """Pop from the first of these keys that has elements."""
     return cast(queues.Popped | None, await run_take(call, queues.Take(list(keys), kind, last, count)))
 
@@ -298,7 +300,7 @@ async def take_value(call: Call, key: Key) -> bytes | None:
     """Run GETDEL. It is never undone, because that could revive a value that another client has deleted."""
 
     def take(session: Call) -> Operation[bytes | None]:
-        return _take_for_good(session, lambda inside: strings.exchange(inside, key, None))
+        return _take_without_undo(session, lambda inside: strings.exchange(inside, key, None))
 
     async def unless_left(inside: Call) -> bytes | None:
         """Take the value unless the client has gone, which it may have while the transaction waited or retried."""
@@ -306,14 +308,14 @@ async def take_value(call: Call, key: Key) -> bytes | None:
             raise Failed(LEFT)
         return await take(inside)
 
-    await _until_next(call)
+    await _wait_until_reply_is_next(call)
     if can_requeue(call, [key]):
-        return await until_known(call, [key], unless_left)
+        return await run_until_outcome_known(call, [key], unless_left)
     with _in_flight(call):
         return await take(call)
 
 
-async def until_known(
+async def run_until_outcome_known(
     call: Call,
     keys: Iterable[Key],
     body: Callable[[Call], Operation[T]],

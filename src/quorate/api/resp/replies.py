@@ -31,7 +31,7 @@ _NULL_RESP3: Final = b"_\r\n"
 _NULL_ARRAY_RESP2: Final = b"*-1\r\n"
 _NAME_BYTES_SHOWN: Final = 64
 _WHOLE_MAX: Final = 1e17
-_NOT_IN_A_LINE: Final = bytes.maketrans(b"\r\n\0", b"   ")
+_LINE_BREAKS_TO_SPACES: Final = bytes.maketrans(b"\r\n\0", b"   ")
 _json: Final = msgspec.json.Encoder()
 _BULK_HEADERS: Final = tuple([b"$%d\r\n" % size for size in range(1_024)])
 """Precomputed headers of short bulk strings. A lookup is cheaper than formatting."""
@@ -153,7 +153,7 @@ def json(document: Any) -> bytes:
 
 def error(code: str, message: str) -> bytes:
     """Encode an error as a single line of bounded length, whatever user input the message quotes."""
-    line = f"{code} {message}".encode(errors="replace").translate(_NOT_IN_A_LINE)
+    line = f"{code} {message}".encode(errors="replace").translate(_LINE_BREAKS_TO_SPACES)
     return b"-%b\r\n" % line[:ERROR_REPLY_BYTES_MAX]
 
 

@@ -62,7 +62,7 @@ def _need_to_transact(arguments: list[bytes]) -> Need | list[Buckets]:
     return [(Need.READ if verb == b"IF" else Need.WRITE, [split_name(name)[0]]) for verb, name, _ in clauses]
 
 
-def _on_libraries(arguments: list[bytes]) -> Need | Buckets:
+def _need_for_function(arguments: list[bytes]) -> Need | Buckets:
     action = arguments[1].upper()
     if action in (b"STATS", b"KILL"):
         return Need.NOTHING
@@ -79,7 +79,7 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     # Each queued command is checked separately.
     **dict.fromkeys(("multi", "exec", "discard", "unwatch"), Need.NOTHING),
     "script": Need.NOTHING,  # Each command of a script is checked separately.
-    "function": _on_libraries,
+    "function": _need_for_function,
     **dict.fromkeys(("readonly", "readwrite", "asking", "command", "info", "time", "role", "lastsave"), Need.NOTHING),
     **dict.fromkeys(("cluster", "sentinel", "kv.cluster", "kv.ring", "wait", "waitaof"), Need.NOTHING),
     "client": _need_by_subcommand({b"LIST": Need.ADMIN, b"KILL": Need.ACTION}, Need.NOTHING),

@@ -76,7 +76,7 @@ class Subscriber:
     def subscriptions(self) -> int:
         return sum(map(len, self.names))
 
-    def may_stay(self, account: Account) -> bool:
+    def has_rights_to_subscriptions(self, account: Account) -> bool:
         """True if `account` has the right to all of this client's subscriptions."""
         return all(readable(account, kind, name) for kind, names in enumerate(self.names) for name in names)
 

@@ -66,7 +66,7 @@ class ClientMemory:
         if size:
             self._holders[holder] = (size, since_ms if size >= before > 0 else self._clock.monotonic_ms())
             self.held_bytes += size
-        self._share()
+        self._update_share()
         return fits
 
     def begin_read(self, size: int) -> bool:
@@ -97,9 +97,9 @@ class ClientMemory:
         for holder in stalled:
             self.held_bytes -= self._holders.pop(holder)[0]
             holder.give_way()
-        self._share()
+        self._update_share()
         return True
 
-    def _share(self) -> None:
+    def _update_share(self) -> None:
         free_bytes = self.bytes_max - self.held_bytes
         self.share_bytes = max(CLIENT_UNCOUNTED_BYTES, min(self._connection_bytes_max, free_bytes))

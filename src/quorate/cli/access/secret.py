@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from quorate.base.errors import StartupError
-from quorate.cli.common.options import Duration, LocalPath, check_answerable, json_option, yes_option
+from quorate.cli.common.options import Duration, LocalPath, check_can_confirm, json_option, yes_option
 from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
@@ -83,7 +83,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
     This also replaces all access keys for DynamoDB's API. `quorate user access-key` prints the new ones.
     """
     if now:
-        check_answerable(yes, as_json)
+        check_can_confirm(yes, as_json)
     with ClusterLink(*cluster) as link:
         link.learn_members()
         document = link.ask_any_member("KV.SECRET", "BEGIN", write=True)

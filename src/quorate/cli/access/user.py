@@ -21,7 +21,14 @@ from quorate.base.saved_text import saved_text
 from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
-from quorate.metadata.users import SALT_BYTES, PasswordHash, UserChange, check_password, hash_random, hash_slowly
+from quorate.metadata.users import (
+    SALT_BYTES,
+    PasswordHash,
+    UserChange,
+    check_password,
+    hash_generated_password,
+    hash_with_scrypt,
+)
 from quorate.server.directory.json_files import reason
 
 GENERATED_BYTES: Final = 32
@@ -190,7 +197,9 @@ def set_user(link: Link, name: str, change: UserChange, new: PasswordHash | None
 
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
     password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
-    hashed = (hash_slowly if chosen else hash_random)(password.encode(), secrets.token_bytes(SALT_BYTES))
+    hashed = (hash_with_scrypt if chosen else hash_generated_password)(
+        password.encode(), secrets.token_bytes(SALT_BYTES)
+    )
     set_user(link, name, change, hashed)
     if not chosen:
         click.echo(f"Password of {name}, which is not shown again:", err=True)

@@ -34,7 +34,7 @@ def stack_decorators(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
     return lambda function: reduce(lambda inner, decorate: decorate(inner), reversed(decorators), function)
 
 
-def _password_of_default(context: click.Context, parameter: click.Parameter, password: str | None) -> str | None:
+def _check_cluster_password(context: click.Context, parameter: click.Parameter, password: str | None) -> str | None:
     user = os.environ.get("QUORATE_USER") or DEFAULT_USER
     source = context.get_parameter_source("password")
     if password and user != DEFAULT_USER and source is click.core.ParameterSource.ENVIRONMENT:
@@ -50,7 +50,7 @@ def _password_of_default(context: click.Context, parameter: click.Parameter, pas
 cluster_password_option = click.option(
     "--password",
     envvar="QUORATE_PASSWORD",
-    callback=_password_of_default,
+    callback=_check_cluster_password,
     help="Password for clients; stored with the cluster.  [env: QUORATE_PASSWORD]",
 )
 new_cluster_options = stack_decorators(
@@ -180,7 +180,7 @@ remedy_options = stack_decorators(
 """The options with which an operator accepts or avoids half-applied transactions when removing nodes (see `Remedy`)."""
 
 
-def check_answerable(yes: bool, as_json: bool) -> None:
+def check_can_confirm(yes: bool, as_json: bool) -> None:
     """Raise `UsageError` if the command needs confirmation and cannot ask. Call it before contacting the cluster."""
     if yes:
         return
@@ -193,9 +193,9 @@ def check_answerable(yes: bool, as_json: bool) -> None:
 def confirm(question: str) -> None:
     """Ask `question`, and end the command unless the answer is yes."""
     if not click.confirm(question, err=True):
-        end_unchanged()
+        exit_without_changes()
 
 
-def end_unchanged() -> NoReturn:
+def exit_without_changes() -> NoReturn:
     click.echo("nothing was changed", err=True)
     raise click.exceptions.Exit(ERROR)

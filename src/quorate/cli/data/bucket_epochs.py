@@ -14,7 +14,7 @@ import click
 
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.cli.common.options import bucket_bytes, check_answerable, confirm, yes_option
+from quorate.cli.common.options import bucket_bytes, check_can_confirm, confirm, yes_option
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document
@@ -109,7 +109,7 @@ def _name(bucket: str | None, every: bool) -> bytes:
 
 
 def _confirm(question: str, bucket: bytes, cluster: Cluster, yes: bool, as_json: bool) -> None:
-    check_answerable(yes, as_json)
+    check_can_confirm(yes, as_json)
     if bucket != ALL_BUCKETS:
         with cluster.link() as link:
             warn_if_unknown(link, bucket)

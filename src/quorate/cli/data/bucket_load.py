@@ -33,14 +33,14 @@ from quorate.cli.import_export.export_format import COLLECTION_TYPES
 from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
-from quorate.cli.import_export.saved_files import STDIN, layout_options, open_saved, size_of
+from quorate.cli.import_export.saved_files import STDIN, layout_options, open_import_file, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar, show_document
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.dynamo.versions.actor import EPOCH_BITS
 from quorate.metadata.table_names import BUCKET_PREFIX
 
-VERIFIED_TOGETHER = 2_048
+VERIFY_BATCH_ROWS = 2_048
 UNCHANGED = "The bucket is unchanged"
 _SUMMARY_TEXT = "loaded {rows} rows into {bucket} in {seconds} s"
 VALUE_BYTES_MAX: Final = 64 * KIB
@@ -124,11 +124,11 @@ class _FileOpener:
         with ExitStack() as stack:
             try:
                 if file != STDIN and file.is_file():
-                    source = stack.enter_context(open_saved(file, self.layout))
+                    source = stack.enter_context(open_import_file(file, self.layout))
                 elif file in self._copies:
                     source = self._copies[file]
                 else:
-                    source = self._copies[file] = self.pipes.enter_context(open_saved(file, self.layout))
+                    source = self._copies[file] = self.pipes.enter_context(open_import_file(file, self.layout))
                 if self.table is None:
                     rows = open_any_rows(file, source, self.key_field, self.layout)
                 else:
@@ -207,7 +207,7 @@ def _batches(rows: Rows) -> Iterator[list[Row]]:
     for row in rows:
         if isinstance(row, Row):
             batch.append(row)
-        if len(batch) == VERIFIED_TOGETHER or rows.offset - begin > BATCH_BYTES_MAX:
+        if len(batch) == VERIFY_BATCH_ROWS or rows.offset - begin > BATCH_BYTES_MAX:
             yield batch
             batch, begin = [], rows.offset
     yield batch

@@ -94,7 +94,7 @@ def put_command(
     body = _read(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
     name, condition = _name(bucket, key), "ABSENT" if if_absent else if_context
     content_type = content_type or _guess_type(body, source)
-    options = _value_to_put(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
+    options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
     _print_context(reply, bucket, key, as_json)
@@ -171,7 +171,7 @@ def delete_command(
             if not rows:
                 raise NotFound(f"{bucket}/{key} holds no value")
         reply = link.command(
-            "KV.DEL", name, *_value_to_put(CTX=context, IF=if_context, W=w, TIMEOUT=timeout_ms), write=True
+            "KV.DEL", name, *_option_arguments(CTX=context, IF=if_context, W=w, TIMEOUT=timeout_ms), write=True
         )
     _print_context(reply, bucket, key, as_json)
 
@@ -205,7 +205,7 @@ def keys_command(
 
     They are in no particular order, unless --prefix contains a {tag}.
     """
-    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse) + _value_to_put(TIMEOUT=timeout_ms)
+    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse) + _option_arguments(TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         for page, _ in link.pages(listing, limit):
             keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
@@ -215,24 +215,24 @@ def keys_command(
 def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
     begin, first, last = [text.encode("utf-8", "surrogateescape") for text in (prefix, start, stop)]
     if not (first or last or reverse):
-        return ["KV.KEYS", bucket, *_value_to_put(PREFIX=begin or None)]
+        return ["KV.KEYS", bucket, *_option_arguments(PREFIX=begin or None)]
     check_tag(bucket, begin)
     return [
         "KV.RANGE",
         canonical_name(bucket, begin),
         *["REV"] * reverse,
-        *_value_to_put(FROM=first or None, TO=last or None),
+        *_option_arguments(FROM=first or None, TO=last or None),
     ]
 
 
 def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
     """Read a key, and return its context and one row for each sibling, as `sibling_fields` takes them."""
     # With LIFETIMES, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
-    context, rows, *_ = link.command("KV.GET", name, "LIFETIMES", *_value_to_put(R=r, TIMEOUT=timeout_ms))
+    context, rows, *_ = link.command("KV.GET", name, "LIFETIMES", *_option_arguments(R=r, TIMEOUT=timeout_ms))
     return context.decode(), rows
 
 
-def _value_to_put(**options: bytes | str | int | None) -> list[bytes | str | int]:
+def _option_arguments(**options: bytes | str | int | None) -> list[bytes | str | int]:
     """Return the name and value of each option that is not None."""
     return [word for name, value in options.items() if value is not None for word in (name, value)]
 

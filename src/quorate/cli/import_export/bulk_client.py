@@ -20,7 +20,7 @@ from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
 
 _COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
-_TOO_FEW = (
+_MEMBERS_MISSING_TEXT = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
     "Import the whole collection again to replace it"
 )
@@ -189,7 +189,7 @@ class BucketSink:
                 f"this part of the collection is stored, but the key cannot be read back: {error}"
             ) from None
         if size < wanted:
-            raise CallerError(_TOO_FEW)
+            raise CallerError(_MEMBERS_MISSING_TEXT)
 
     async def ttl_ms(self) -> int:
         return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])

@@ -29,7 +29,7 @@ from quorate.cli.import_export.dynamodb_export import open_items
 from quorate.cli.import_export.export_format import with_format_marker
 from quorate.cli.import_export.exporter import (
     Exporter,
-    WholeExport,
+    SnapshotExport,
     can_split_transactions,
     is_stream,
     open_output,
@@ -42,12 +42,12 @@ from quorate.cli.import_export.journal import (
     Progress,
     RedisTls,
     Settings,
-    check_own_files,
+    check_output_paths,
     fingerprint,
 )
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, size_or_none, upload_on_exit
-from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_saved, size_of
+from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_import_file, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -142,7 +142,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
         # Keep the journal outside the temporary folder, which will be gone when the import is resumed.
         journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
         settings = settings._replace(journal_path=journal_path, rejects_path=rejects_path)
-    with open_saved(file, layout) as source:
+    with open_import_file(file, layout) as source:
         if name.startswith(BUCKET_PREFIX):
             rows = TableTarget(name, settings.cluster).rows_to_add(file, source, key_field, layout)
         else:
@@ -173,7 +173,7 @@ def _import_rows(
 ) -> int:
     cluster, concurrency, patience_s, restart, *_ = settings
     journal_path, rejects_path = settings.journal_and_report_paths(_journal_base_path(file))
-    check_own_files(journal_path, rejects_path, files_read(file))
+    check_output_paths(journal_path, rejects_path, files_read(file))
     name, patience, began = bucket_bytes(bucket), RetryWindow(patience_s), time.monotonic()
 
     async def run() -> Progress:
@@ -326,7 +326,7 @@ async def _export(
         has_ttl = bool(properties["ttl"])
         if not accepts_partial and can_split_transactions(properties):
             with spool_lines(write) if to_stream else contextlib.nullcontext(out) as file:
-                count = await WholeExport(access, name, file, patience, on_page, has_ttl).run()
+                count = await SnapshotExport(access, name, file, patience, on_page, has_ttl).run()
         else:
             exporter = Exporter(BucketSource(access, name), patience, concurrency, on_page)
             names_format = has_ttl

@@ -89,7 +89,7 @@ def _choose_header(rows: list[Header], key_field: str) -> Header | None:
     widest = 0
     for row in rows:
         width = sum(bool(name.strip()) for name in row.columns)
-        if width > widest and _loose(key_field) in map(_loose, row.columns):
+        if width > widest and _normalise_name(key_field) in map(_normalise_name, row.columns):
             return row
         widest = max(widest, width)
     return None
@@ -100,7 +100,7 @@ def _trim_name(name: str) -> str:
     return text[1:-1] if text != name and len(text) > 1 and text[0] == text[-1] == '"' else text
 
 
-def _loose(name: str) -> str:
+def _normalise_name(name: str) -> str:
     return re.sub(r"[\s_-]+", " ", _trim_name(name)).casefold()
 
 
@@ -112,7 +112,7 @@ def _finished(header: Header, key_field: str, layout: Layout) -> Header:
         header = header._replace(spaced=any(name.startswith(" ") for name in names[1:]), padded=padded)
         names = [_trim_name(name) for name in names]
     if key_field not in names:
-        alike = [name for name in names if _loose(name) == _loose(key_field)]
+        alike = [name for name in names if _normalise_name(name) == _normalise_name(key_field)]
         if len(alike) > 1:
             raise CallerError(f"the key may be in the column {' or '.join(alike)}. Choose one with --key")
         names[names.index(alike[0])] = key_field

@@ -141,7 +141,7 @@ _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 def begins_with_item(file: BinaryIO) -> bool:
     file.seek(0)
     try:
-        _item_on(file.readline(ROW_BYTES_MAX).removeprefix(BYTE_ORDER_MARK))
+        _parse_item_line(file.readline(ROW_BYTES_MAX).removeprefix(BYTE_ORDER_MARK))
     except CallerError:
         return False
     return True
@@ -159,7 +159,7 @@ def open_items(file: BinaryIO, key_field: str | None) -> Rows | None:
     return PlainRows(file, key_field)
 
 
-def _item_on(line: bytes) -> Item:
+def _parse_item_line(line: bytes) -> Item:
     try:
         return checked_item(_decode(line).item)
     except (ValueError, RecursionError) as error:
@@ -174,7 +174,7 @@ class PlainRows(LineRows):
         self._key_field = key_field
 
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
-        item = _item_on(text)
+        item = _parse_item_line(text)
         value = item.get(self._key_field)
         if value is None or kind_of(value) not in SCALARS:
             raise CallerError(f"the item has no string, number or binary in '{self._key_field}'")

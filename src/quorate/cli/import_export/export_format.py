@@ -184,7 +184,7 @@ def split_in_two(value: Value) -> tuple[Value, Value] | None:
         return None
     try:
         document = json.loads(value.data)
-        divided = _of_stream(document) if value.content_type == _STREAM else _of_members(document)
+        divided = _split_stream(document) if value.content_type == _STREAM else _of_members(document)
     # Leave an invalid value whole, so that the node reports what is wrong with it.
     except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
         return None
@@ -208,7 +208,7 @@ def _of_members(document: list[Any] | dict[str, Any]) -> tuple[Any, Any, int] | 
     return dict(members[:middle]), dict(members[middle:]), middle
 
 
-def _of_stream(document: Any) -> tuple[Any, Any, int] | None:
+def _split_stream(document: Any) -> tuple[Any, Any, int] | None:
     """Split a stream. Both halves repeat the stream's header, and the consumer groups follow all entries."""
     entries, groups = document["entries"], document.get("groups", [])
     if len(entries) + bool(groups) > 1:
@@ -218,14 +218,14 @@ def _of_stream(document: Any) -> tuple[Any, Any, int] | None:
             {**document, "entries": entries[middle:]},
             middle,
         )
-    divided = _of_group(groups[0]) if len(groups) == 1 else _of_members(groups)
+    divided = _split_consumer_group(groups[0]) if len(groups) == 1 else _of_members(groups)
     if divided is None:
         return None
     # The first half has no entries, but the stream's header counts as one member.
     return {**document, "groups": divided[0]}, {**document, "groups": divided[1]}, 1
 
 
-def _of_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
+def _split_consumer_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
     """Split a consumer group's pending entries. The second half repeats only the consumers that its entries need."""
     divided = _of_members(group["pending"])
     if divided is None:

@@ -1,6 +1,6 @@
 """The export of a bucket: every key with its values, one JSON object a line (`export_format`).
 
-`Exporter` reads page by page, so a value that is written during the export may be in it or not. `WholeExport` reads a
+`Exporter` reads page by page, so a value that is written during the export may be missing. `SnapshotExport` reads a
 `conflicts=none` bucket from a snapshot, so that it has each transaction completely or not at all.
 """
 
@@ -135,7 +135,7 @@ class Exporter:
 
 
 @dataclass
-class WholeExport:
+class SnapshotExport:
     """Exports a consistent snapshot of a bucket to `out`. If the export has to start again, `out` is truncated.
 
     After each page, it calls `on_keys` with the number of keys so far. `has_ttl` is true if the bucket has a `ttl`.

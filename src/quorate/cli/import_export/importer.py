@@ -47,7 +47,7 @@ IN_DOUBT = (
 )
 _FIELDS_EXPIRED = "expired"
 """Stands in for a context if all fields in the first part of a hash have expired. The next part creates it."""
-_AFTER_REJECTED = (
+_EARLIER_PART_REJECTED = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
 
@@ -153,12 +153,12 @@ class Importer:
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(min(self.concurrency, len(by_key))):
-                    group.create_task(self._store_last(keys, rejected))
+                    group.create_task(self._store_last_row_of_each_key(keys, rejected))
         except ExceptionGroup as problems:
             raise problems.exceptions[0] from None
         return sorted(rejected, key=lambda row: row.line)
 
-    async def _store_last(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
+    async def _store_last_row_of_each_key(self, keys: Iterable[list[Row]], rejected: list[Rejected]) -> None:
         """For each key, store the last row that the cluster accepts, and the later parts of its collection."""
         for rows in keys:
             key, parts = rows[0].key, list[Row]()
@@ -173,7 +173,7 @@ class Importer:
                 if not isinstance(result, CallerError):
                     first = begun
                     break
-                rejected += [_rejected(part, _AFTER_REJECTED) for part in parts]
+                rejected += [_rejected(part, _EARLIER_PART_REJECTED) for part in parts]
                 parts = []
             # If the collection's first part was in another file, append the later parts to the key's current value.
             self._first_parts[key] = first or self._first_part_of(rows[0])
@@ -202,7 +202,7 @@ class Importer:
     async def _put_later_part(self, row: Row) -> str:
         first = self._first_parts[row.key]
         if first.is_rejected:
-            raise CallerError(_AFTER_REJECTED)
+            raise CallerError(_EARLIER_PART_REJECTED)
         if first.context != _FIELDS_EXPIRED:
             return await self._put_part(row, first)
         value = replace(row.values[0], members_before=0, expires_ms=first.expires_ms)

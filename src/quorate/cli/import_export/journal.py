@@ -184,7 +184,7 @@ class RedisTls(NamedTuple):
     key: Path | None = None
 
 
-def check_own_files(journal: Path, rejects: Path, sources: Iterable[Path]) -> None:
+def check_output_paths(journal: Path, rejects: Path, sources: Iterable[Path]) -> None:
     """Raise `CallerError` if the import would write two outputs to the same file, or overwrite one of its inputs."""
     if is_same_file(journal, rejects):
         raise CallerError("--journal and --rejects name the same file. Give each its own")

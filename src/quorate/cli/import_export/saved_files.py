@@ -96,7 +96,7 @@ def _encoding(_context: click.Context, _parameter: click.Parameter, name: str | 
 
 
 @contextmanager
-def open_saved(path: Path, layout: Layout) -> Iterator[BinaryIO]:
+def open_import_file(path: Path, layout: Layout) -> Iterator[BinaryIO]:
     """Yield the file as seekable, uncompressed UTF-8. Raises `CallerError` if any part of it is unreadable."""
     with ExitStack() as stack:
         try:

@@ -21,7 +21,7 @@ import msgspec
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.cli.common.options import (
-    check_answerable,
+    check_can_confirm,
     confirm,
     even_if_running_option,
     remedy_options,
@@ -180,7 +180,7 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
 def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
     """Plan, confirm, commit and follow a change; returns the exit code."""
     if not plan_only:
-        check_answerable(yes, as_json)
+        check_can_confirm(yes, as_json)
     with ClusterLink(*cluster) as link:
         if plan_only:
             plan = link.ask_any_member("KV.PLAN", json.dumps(change))

@@ -16,9 +16,9 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.members import Member
 from quorate.cli.common.options import (
-    check_answerable,
-    end_unchanged,
+    check_can_confirm,
     even_if_running_option,
+    exit_without_changes,
     remedy_options,
     yes_option,
 )
@@ -62,7 +62,7 @@ def force_command(
     remaining replicas then repair each other. The prompt names the buckets that may lose data. The command is refused
     if a lost node still answers, or if transactions could remain half-applied. The error then lists your choices.
     """
-    check_answerable(yes, as_json)
+    check_can_confirm(yes, as_json)
     remedy = Remedy(delete_buckets, accept_partial_transactions)
     chosen = () if remedy == NO_REMEDY else ("REMEDY", json.dumps(msgspec.to_builtins(remedy)))
     with ClusterLink(*cluster) as link:
@@ -125,4 +125,4 @@ def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: l
         err=True,
     ).strip()
     if typed != CONFIRMATION and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
-        end_unchanged()
+        exit_without_changes()

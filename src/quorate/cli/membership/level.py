@@ -9,7 +9,7 @@ import click
 
 from quorate.base.errors import CallerError
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.options import check_answerable, confirm, yes_option
+from quorate.cli.common.options import check_can_confirm, confirm, yes_option
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import names_text, show_document, show_line
 
@@ -35,7 +35,7 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     Run it when all nodes are upgraded and up. Afterwards they use the formats of the new version, and cannot go back to
     the old one. Safe to run repeatedly, under load.
     """
-    check_answerable(yes, as_json)
+    check_can_confirm(yes, as_json)
     if not yes:
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
     show_document(_ask(cluster, "RAISE"), as_json, _print)

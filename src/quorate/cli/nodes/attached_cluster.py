@@ -34,7 +34,7 @@ from quorate.net.address import split_address
 from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import HTTP_OFFSET
-from quorate.server.directory.data_directory import erase_node, keep_private, restrict_to_owner
+from quorate.server.directory.data_directory import erase_node, restrict_to_owner, set_private_umask
 
 BASE_PORTS: Final = range(31_100, 32_500)
 """A cluster's base port is chosen from these. They are below the ephemeral range, so no outgoing connection takes a
@@ -293,7 +293,7 @@ def _open(order: Order, held: ExitStack) -> LocalCluster:
 
 def main(first: Order) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Also remove temporary data if the start is interrupted.
-    keep_private()
+    set_private_umask()
     with socket.socket(fileno=os.dup(0)) as channel, ExitStack() as held:
         try:
             plan = _open(first, held)

@@ -42,7 +42,13 @@ from quorate.server.cluster.cluster_file import (
 )
 from quorate.server.cluster.identity import HTTP_OFFSET
 from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
-from quorate.server.directory.data_directory import WORKERS_FILE, keep_private, new_id, refuse_newer, restrict_to_owner
+from quorate.server.directory.data_directory import (
+    WORKERS_FILE,
+    new_id,
+    refuse_newer,
+    restrict_to_owner,
+    set_private_umask,
+)
 from quorate.server.network.client_ports import check_free
 
 NODES_DEFAULT = 3
@@ -52,7 +58,7 @@ PEER_OFFSET = 200
 PROCESSES_MAX = 99
 """The most processes in a local cluster. The three blocks of ports are 100 apart, and must not overlap."""
 assert PROCESSES_MAX < HTTP_OFFSET <= PEER_OFFSET - HTTP_OFFSET
-_KEPT_FROM_NODES = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
+_VARIABLES_NOT_INHERITED = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 """Environment variables that the nodes do not inherit, because they read both values from the cluster file."""
 
 
@@ -238,10 +244,10 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
 
     Run it again with the same --data to resume the same cluster.
     """
-    keep_private()
+    set_private_umask()
     plan = plan_cluster(data, **layout)
     restrict_to_owner(plan.path)
-    environment = {name: value for name, value in os.environ.items() if name not in _KEPT_FROM_NODES}
+    environment = {name: value for name, value in os.environ.items() if name not in _VARIABLES_NOT_INHERITED}
 
     def serves(children: list[Child]) -> None:
         mark_served(plan.cluster_path)

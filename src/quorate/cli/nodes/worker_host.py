@@ -39,23 +39,23 @@ from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
 from quorate.server.cluster.identity import (
     NAME_DEFAULT,
-    addresses_of_new,
+    addresses_of_new_node,
     empty_directory_error,
     given_cluster,
     make_cluster,
-    refuse_used,
+    refuse_new_cluster_if_used,
 )
 from quorate.server.configuration import NAME_LENGTH_MAX, NodeConfiguration
 from quorate.server.directory.data_directory import (
     DataDirectory,
     HostFile,
-    keep_private,
     read_host_file,
     refuse_newer,
+    set_private_umask,
     write_host_file,
 )
 from quorate.server.network.client_ports import bind
-from quorate.server.settings.own_addresses import settle_addresses
+from quorate.server.settings.own_addresses import with_derived_addresses
 
 KINDS = ("client", "http", "peer")
 _OWN_FLAGS = frozenset(
@@ -77,7 +77,7 @@ def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: 
     """Run the workers until they are stopped; returns the exit code. `flags`: settings from the command line."""
     if not configuration.data:
         raise StartupError("a host with workers needs a data directory. Add --data DIR")
-    keep_private()
+    set_private_umask()
     refuse_newer(Path(configuration.data))
     with closing(DataDirectory.open(Path(configuration.data))) as directory:
         host = WorkerHost(directory, configuration, config_path, flags)
@@ -100,7 +100,7 @@ class WorkerHost:
     def __post_init__(self) -> None:
         self._path = self.directory.path
         self.name, self.workers = self.configuration.name, self.configuration.workers
-        self.configuration = settle_addresses(self.configuration, is_new=read_host_file(self._path) is None)
+        self.configuration = with_derived_addresses(self.configuration, is_new=read_host_file(self._path) is None)
 
     def prepare(self) -> None:
         """Determine the workers, and record them if the host is new. Raises `StartupError`."""
@@ -109,11 +109,11 @@ class WorkerHost:
             self._begin()
         else:
             self._resume(known)
-        founds = self._makes_cluster()
+        founds = self._must_found_cluster()
         if founds and not (self.configuration.new_cluster or self.directory.made):
             raise empty_directory_error(self._path)
         if self.configuration.new_cluster:
-            refuse_used(self.directory, not founds)
+            refuse_new_cluster_if_used(self.directory, not founds)
         if known is None:
             write_host_file(self._path, self.name, self.workers)
         if founds:
@@ -190,7 +190,7 @@ class WorkerHost:
             )
         self.name, self.workers = known.name, known.workers
 
-    def _makes_cluster(self) -> bool:
+    def _must_found_cluster(self) -> bool:
         """True if the workers must found a new cluster, because no option or file names an existing one."""
         configuration = self.configuration
         if configuration.join or configuration.peers or configuration.cluster or self.directory.cluster_path.exists():
@@ -227,7 +227,7 @@ class WorkerHost:
     def _addresses_of_first(self) -> tuple[dict[str, str], dict[str, str]]:
         """Return the addresses on which a new host's first worker listens, and those that it advertises."""
         cluster = given_cluster(self.configuration)
-        return addresses_of_new(
+        return addresses_of_new_node(
             self.configuration, self.configuration.password or (cluster.password if cluster else "")
         )
 

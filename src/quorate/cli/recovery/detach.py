@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.common.options import LocalPath, check_answerable, confirm, json_option, yes_option
+from quorate.cli.common.options import LocalPath, check_can_confirm, confirm, json_option, yes_option
 from quorate.net.address import split_address
 
 
@@ -41,7 +41,7 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
 
     Never run it on the data directory of a node that should stay in its cluster.
     """
-    check_answerable(yes, as_json)
+    check_can_confirm(yes, as_json)
     addresses = _addresses(peers)
     if not yes:
         confirm(f"Is {data} a copy, and will the original cluster never need it?")

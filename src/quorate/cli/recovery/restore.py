@@ -45,11 +45,11 @@ from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verified_backup
 from quorate.cli.recovery.restore_checks import (
     NAMES_SHOWN_MAX,
-    LeftOut,
-    PartialRestore,
+    PartialTransactionChecks,
+    SkippedBuckets,
     Sources,
-    check_deletes_are_known,
-    check_no_bucket_returns,
+    check_no_bucket_is_revived,
+    check_tombstones_are_kept,
     with_trace,
 )
 from quorate.cli.recovery.restored_properties import (
@@ -246,14 +246,14 @@ class _Restore:
                 "add --replace"
             )
         states = self._begin(target) if self.merge else []
-        self.left_out = LeftOut(backup.newest.cluster(), states[0] if states else {}, resumes)
-        self.whole = PartialRestore(backup, source, target, self.left_out, self.accept_partial_transactions)
+        self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else {}, resumes)
+        self.whole = PartialTransactionChecks(backup, source, target, self.left_out, self.accept_partial_transactions)
         self.sources = Sources(backup, [] if empty and resumes else states)
         self.whole.check_backup()
         if self.merge and not (empty or self.accept_revived_keys):
-            check_deletes_are_known(backup, states, source == target, time.time(), self._target_has_keys)
+            check_tombstones_are_kept(backup, states, source == target, time.time(), self._target_has_keys)
             if resumes and source == target:
-                check_no_bucket_returns(backup, states[0], source)
+                check_no_bucket_is_revived(backup, states[0], source)
         if self.merge:
             self.whole.check_merge(self._is_empty, holds_writes=self.hold_writes is not False)
 

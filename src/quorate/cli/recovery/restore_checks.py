@@ -21,7 +21,7 @@ from quorate.base.plain_text import printable
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.merged_backups import Source
-from quorate.interface.partial_transactions import some_listed
+from quorate.interface.partial_transactions import bucket_list
 from quorate.metadata.bucket_epochs import inherited, prefix_lengths
 from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
@@ -33,7 +33,7 @@ from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY
 NAMES_SHOWN_MAX: Final = 20
 
 
-class LeftOut:
+class SkippedBuckets:
     """Decides which buckets `restore --merge` must skip, and counts the skipped keys.
 
     `state` is a node's reply to `KV.RESTORE BEGIN`. `resumes` is true if the merge continues an interrupted restore.
@@ -86,25 +86,25 @@ class LeftOut:
             click.echo(f"{self.keys} keys were left out. {advice}", err=True)
 
 
-def check_no_bucket_returns(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
+def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
     """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
 
     Skipping that bucket would be wrong too, because the interrupted restore may have started after the delete.
     """
     backed_up = backup.newest.cluster()
-    left_out = LeftOut(backed_up, state, resumes=False)
+    left_out = SkippedBuckets(backed_up, state, resumes=False)
     names = {bucket} if bucket else backup.buckets
     if len(names) >= BUCKETS_LISTED_MAX:  # The backup's list of buckets was truncated, so it may have others.
         names = {*names, *backed_up.bucket_epochs.buckets, *map(bytes.fromhex, state.get("live", ()))}
     read_only = state.get("read_only", ())
     if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
         raise CallerError(
-            f"nothing was restored: deleted keys would return to {some_listed(found)}, deleted or replaced after the "
+            f"nothing was restored: deleted keys would return to {bucket_list(found)}, deleted or replaced after the "
             "backup. To resume a restore, add --accept-revived-keys. To skip such buckets, leave out --hold-writes"
         )
 
 
-def check_deletes_are_known(
+def check_tombstones_are_kept(
     backup: Backup, states: Sequence[dict[str, Any]], same_name: bool, now_s: float, has_keys: Callable[[], bool]
 ) -> None:
     """Raise `CallerError` if the target may have collected the tombstones of deletes made after the backup.
@@ -149,14 +149,14 @@ class Sources:
         return Source.OWN_REGISTERS if self._is_own and source == target else Source.REGISTERS
 
 
-class PartialRestore:
+class PartialTransactionChecks:
     """Checks that a restore cannot load half a transaction. The checks raise `CallerError`, unless the operator has
     `accepted` that risk.
 
     `source` and `target` are the bucket's old and new name, or empty for the whole cluster.
     """
 
-    def __init__(self, backup: Backup, source: bytes, target: bytes, left_out: LeftOut, accepted: bool) -> None:
+    def __init__(self, backup: Backup, source: bytes, target: bytes, left_out: SkippedBuckets, accepted: bool) -> None:
         self._backup = backup
         self._target = target
         traced = [] if accepted else sorted(backup.traces)
@@ -169,7 +169,7 @@ class PartialRestore:
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
         others = sorted(set(sharing) - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
-            reason = f"They may also have written {some_listed(others)}, which this command does not load"
+            reason = f"They may also have written {bucket_list(others)}, which this command does not load"
             raise _refusal(torn, reason, "restore all buckets, without --bucket and --merge")
 
     def must_be_whole(self, bucket: bytes) -> bool:
@@ -184,7 +184,7 @@ class PartialRestore:
         if displaced:
             raise CallerError(
                 f"clients wrote {displaced} keys before they were restored, so transactions may be half-applied in "
-                f"{some_listed([self._target or one for one in self._loaded])}. Run the command again with --replace"
+                f"{bucket_list([self._target or one for one in self._loaded])}. Run the command again with --replace"
             )
 
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
@@ -203,6 +203,6 @@ def with_trace(body: bytes) -> bytes:
 
 def _refusal(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
     return CallerError(
-        f"nothing was restored: transactions could be half-applied in {some_listed(buckets)}. {reason}."
+        f"nothing was restored: transactions could be half-applied in {bucket_list(buckets)}. {reason}."
         f" Either {way_out}, or add --accept-partial-transactions"
     )

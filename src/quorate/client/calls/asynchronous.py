@@ -381,7 +381,7 @@ class AsyncCalls:
 
     async def close(self) -> None:
         """Close all connections. Calls in progress fail as if their connections were lost."""
-        ending = self._session_here().close()
+        ending = self._session_of_running_loop().close()
         for loop, session in list(self._sessions.items()):
             session.closed = True
             if not session.traffic.inherited:
@@ -395,7 +395,7 @@ class AsyncCalls:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
         session = self._session
         if session.traffic.loop is not asyncio.get_running_loop() or session.traffic.inherited:
-            session = self._session_here()
+            session = self._session_of_running_loop()
         return session.execute(command, bucket, total_ms)
 
     def apart(self) -> AsyncCalls:
@@ -416,7 +416,7 @@ class AsyncCalls:
         except QuorateError as error:
             return error
 
-    def _session_here(self) -> Session:
+    def _session_of_running_loop(self) -> Session:
         """Return the session of the running event loop. On first use in a loop, create one with the known ring."""
         loop = asyncio.get_running_loop()
         before, session = self._session, self._sessions.get(loop)

@@ -90,10 +90,10 @@ def learn_ring(
         if isinstance(answer, bytes):
             router.set_buckets(placement_of_buckets(answer))
         return
-    raise _no_ring(failures)
+    raise _no_ring_error(failures)
 
 
-def _no_ring(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
+def _no_ring_error(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
     """Return the error for a client that got no ring. `failures` has each node's address and failure."""
     latest = {failure.kind: failure for _, failure in failures}
     if latest.keys() == {FailureKind.DENIED}:

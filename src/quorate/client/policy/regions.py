@@ -42,7 +42,7 @@ _MUCH_NEARER: Final = 0.5
 """A client switches to another region only if its distance is below this fraction of the current region's."""
 _NEARER_MS: Final = 2
 """A region must be at least this much nearer before a client prefers it to the region of its seeds."""
-_TRIPS: Final = 3
+_CONNECT_ROUND_TRIPS: Final = 3
 """How many round trips it takes to connect to a node and get its first reply."""
 _FARTHEST_MS: Final = 300.0
 """The distance that is assumed for a region until it has been measured."""
@@ -115,7 +115,7 @@ class Regions(Generic[NodeT]):
         if self.wanted is not None:
             return 0.0 if self.distance_ms(self.wanted) < inf else max(0.0, TLS_PATIENCE_MS - passed_ms)
         nearest_ms = min(map(self.distance_ms, self.nodes))
-        limit_ms = PROBE_TIMEOUT_MS if nearest_ms == inf else _TRIPS * nearest_ms + NODE_SILENT_AFTER_MS
+        limit_ms = PROBE_TIMEOUT_MS if nearest_ms == inf else _CONNECT_ROUND_TRIPS * nearest_ms + NODE_SILENT_AFTER_MS
         return max(0.0, limit_ms - passed_ms)
 
 

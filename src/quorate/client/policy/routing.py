@@ -3,7 +3,7 @@
 The client computes the same preference lists as the nodes, so a request goes straight to a replica, which coordinates
 it (Dynamo paper, §6.4). The replica with the lowest score wins:
 
-    score = (observed latency + current silence) × (requests in flight + `_BALANCE`)
+    score = (observed latency + current silence) × (requests in flight + `_IN_FLIGHT_OFFSET`)
 
 - A node with unanswered requests is *silent*. Silence counts until the next reply, so a stopped node is avoided before
   its first timeout. Only the asynchronous client measures it.
@@ -42,11 +42,11 @@ from quorate.client.wire.protocol import NO_SLOT, SUSPECTS_NODE, AttemptFailure,
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import default_properties
 from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.ring.schemes import placed_like
-from quorate.metadata.placement.regions import RegionalLists, nodes_of_largest, regions_of
+from quorate.dynamo.ring.schemes import placement_partition
+from quorate.metadata.placement.regions import RegionalLists, largest_region_size, regions_of
 from quorate.net.address import split_address
 
-_BALANCE: Final = 8
+_IN_FLIGHT_OFFSET: Final = 8
 """Added to a node's requests in flight in its score, so that small differences in load matter less than latency."""
 FAR_MS: Final = 100
 """The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
@@ -182,7 +182,7 @@ class _View(Generic[NodeT]):
         if found is None:
             n, bits, pin = decode_scheme(scheme)
             numbers = self._lists.serving_lists(self.region, n, bits).replicas(
-                placed_like(pin, partition, len(table)), n
+                placement_partition(pin, partition, len(table)), n
             )
             found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)
         return found
@@ -304,7 +304,7 @@ class Router(Generic[NodeT]):
             by_region[member.region if only is None else only].append(node)
         departed = [node for address, node in self.nodes.items() if address not in nodes]
         self.nodes = nodes
-        self._default_n = default_n or default_properties(nodes_of_largest(ring.members)).n
+        self._default_n = default_n or default_properties(largest_region_size(ring.members)).n
         self._defaults = defaults or Placement()
         self.regions.nodes = by_region
         self._build_tables(ring, by_number)
@@ -363,7 +363,7 @@ class Router(Generic[NodeT]):
         for node in replicas:
             if node.suspected or node in tried:
                 continue
-            score = (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
+            score = (node.latency_ms + node.silent_ms) * (node.in_flight + _IN_FLIGHT_OFFSET)
             if best is None or score < best_score:
                 best, best_score = node, score
         if best is not None:
@@ -461,4 +461,4 @@ class Router(Generic[NodeT]):
 
 
 def _score(node: Node) -> float:
-    return (node.latency_ms + node.silent_ms) * (node.in_flight + _BALANCE)
+    return (node.latency_ms + node.silent_ms) * (node.in_flight + _IN_FLIGHT_OFFSET)

@@ -64,7 +64,7 @@ def convert_store(
     metadata = of_value(ledger.ring)
     if is_format_1(old.ring):
         engine.write(list(_documents(engine, ledger, metadata, grace_ms)))
-    _Data(engine, number, metadata, on_batch).convert()
+    _DataConverter(engine, number, metadata, on_batch).convert()
 
 
 def change_stored_rings(engine: Engine, change: Callable[[RingValue], RingValue]) -> None:
@@ -126,7 +126,7 @@ def _stamps(engine: Engine, last_number: int, grace_ms: int) -> tuple[int, int] 
     return make_stamp(last_number, max(1, alive_ms - grace_ms // 2)), collected
 
 
-class _Data:
+class _DataConverter:
     def __init__(self, engine: Engine, number: int, metadata: ClusterMetadata, on_batch: Callable[[int], None]) -> None:
         self._engine = engine
         self._number = number

@@ -32,7 +32,7 @@ from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
 from quorate.dynamo.ring.transition import staged
 from quorate.interface.store import Admin, Store
-from quorate.metadata.placement.regions import nodes_of_largest
+from quorate.metadata.placement.regions import largest_region_size
 from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
 
 _LEASES_MAX: Final = 2_500
@@ -171,7 +171,7 @@ class Catalog:
         # Changing the placement needs a cluster plan, which would wait for members that are down, joining or leaving.
         is_calm = ring.transition is None or ring.transition.before == ring.transition.after
         is_whole = all(self.node.reachable(member.number) for member in ring.members)
-        return is_calm and is_whole and nodes_of_largest(ring.members) > properties.n
+        return is_calm and is_whole and largest_region_size(ring.members) > properties.n
 
     async def prepare_bucket(self, session: Session, bucket: bytes, pins: bool = False) -> None:
         """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it. With

@@ -272,7 +272,7 @@ class _Transaction:
                 if size > limits.TRANSACTION_BYTES_MAX:
                     raise invalid(TRANSACTION_TOO_LARGE)
         if any(errors):
-            self._looks_done = all(map(_is_in_place, self._writes, olds))
+            self._looks_done = all(map(_is_already_applied, self._writes, olds))
             raise Cancelled(errors)
         return results
 
@@ -287,7 +287,7 @@ class _Transaction:
         return decoded(found, ITEMS)
 
 
-def _is_in_place(write: Write, item: Item | None) -> bool:
+def _is_already_applied(write: Write, item: Item | None) -> bool:
     """True if the write is a retry, and `item` is already what it would store."""
     try:
         return write.is_retry and _item_after(write, item, is_met=True) == item

@@ -37,7 +37,7 @@ _LEASE_MS_PER_KEY_MAX: Final = 30
 _LEASE_PER_AGE: Final = 4
 _WRITES_PER_STEP: Final = 4_096
 _TICKET_RANDOM_BITS: Final = 20
-_THRIFTY_RACES_MAX: Final = 2
+_PARTIAL_LOCKING_RACES_MAX: Final = 2
 """After this many lost races, a transaction locks all its keys, and stops reading speculatively."""
 
 
@@ -110,7 +110,7 @@ class Attempts:
 
     def only_speculates(self, among: int) -> bool:
         """True if a transaction on `among` keys takes no locks, and first tries to read this node's local copies."""
-        return self._may_speculate and not self._ticket and self._is_thrifty(among)
+        return self._may_speculate and not self._ticket and self._locks_only_contended(among)
 
     @property
     def speculates_on_many(self) -> bool:
@@ -123,7 +123,7 @@ class Attempts:
 
     def read_immediately(self, key: Key, among: int, is_contended: bool) -> GetResult | None:
         """Read this node's local copy of the key. Returns None if the read would need a lock or a wait."""
-        may_read = self._may_speculate and self._is_thrifty(among) and not (self._ticket and is_contended)
+        may_read = self._may_speculate and self._locks_only_contended(among) and not (self._ticket and is_contended)
         return self.read_speculatively(key) if may_read else None
 
     def read_speculatively(self, key: Key) -> GetResult | None:
@@ -131,15 +131,17 @@ class Attempts:
         self.has_speculated = self.has_speculated or found is not None
         return found
 
-    def _is_thrifty(self, among: int) -> bool:
+    def _locks_only_contended(self, among: int) -> bool:
         """True if the transaction may lock only its contended keys: it is small, and has lost few races."""
-        return among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _THRIFTY_RACES_MAX and not self.is_firm
+        return (
+            among <= limits.FAN_OUT_REQUESTS_MAX and self.lost_races < _PARTIAL_LOCKING_RACES_MAX and not self.is_firm
+        )
 
     async def read(self, key: Key, among: int, is_contended: bool = True) -> GetResult:
         """Read a key. `among` is the attempt's number of keys. A small transaction at first locks only contended
         keys."""
         found = None
-        is_thrifty = self._is_thrifty(among)
+        is_thrifty = self._locks_only_contended(among)
         speculates = self._may_speculate and is_thrifty
         if self._ticket and (is_contended or not is_thrifty):
             found = await self._reserve(key, among, speculates)

@@ -22,7 +22,7 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.data.events import effects_of
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_writable
+from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_writable
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Operation, Session
 from quorate.data.transactions.attempts import CONTENDED, Attempts
@@ -118,7 +118,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     is_large_delete = _is_large(keys) and writes[0].changes == DELETE
     if not _needs_transaction(session, keys):
         if len(keys) > 1 and not is_large_delete:
-            require_lasting_kind(session.store, keys)
+            refuse_during_conversion(session.store, keys)
     elif not is_large_delete:
         session.database.check_key_count(len(keys))
         return await _write_together(session, writes)

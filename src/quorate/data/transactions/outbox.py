@@ -167,7 +167,7 @@ class Outbox:
             if sequence.needs_own_batch or not shares:
                 sequence.needs_own_batch = False
                 self._send(part)
-            elif batch is None or not _joins(part, batch, bytes_max):
+            elif batch is None or not _try_add_to_batch(part, batch, bytes_max):
                 batches[name] = part
                 if batch is not None:
                     self._send(batch)
@@ -268,7 +268,7 @@ class Outbox:
                 sequence.resume(taken, results)
 
 
-def _joins(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
+def _try_add_to_batch(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
     """Add `part` to `batch`, or return False if it has no room."""
     count, size_bytes = batch.count + part.count, batch.size_bytes + part.size_bytes
     if count > limits.BATCH_PROGRAMS_MAX or size_bytes > bytes_max:

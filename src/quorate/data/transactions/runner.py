@@ -15,7 +15,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import INTERNAL_ERROR, Failure
 from quorate.data.database import TransactionTooLarge
 from quorate.data.fan_out import for_each
-from quorate.data.keys import Key, is_same_version, require_lasting_kind, require_no_conflicts
+from quorate.data.keys import Key, is_same_version, refuse_during_conversion, require_no_conflicts
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.in_doubt import InDoubtCommit
@@ -86,7 +86,7 @@ async def atomically_if_possible(session: Session, keys: Sequence[Key], body: Ca
     if session.spans(keys):
         return await atomically(session, keys, body)
     if len(keys) > 1:
-        require_lasting_kind(session.store, keys)
+        refuse_during_conversion(session.store, keys)
     return await body(session)
 
 
@@ -150,7 +150,7 @@ class _Batch:
             if waiting is not None and len(waiting) < limits.ISOLATED_TOGETHER_MAX:
                 waiting += self._transactions
                 return
-            if self._database.waiting_for and self._joins_another():
+            if self._database.waiting_for and self._try_join_waiting_batch():
                 return
             self._database.waiting[self._locked] = self._transactions
         self._database.locks.acquire(
@@ -159,7 +159,7 @@ class _Batch:
         if self._database.waiting.get(self._locked) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
             self._database.waiting_for.update(dict.fromkeys(self._locked, self))
 
-    def _joins_another(self) -> bool:
+    def _try_join_waiting_batch(self) -> bool:
         """Join a waiting batch that shares a key with this one, if together they still commit in one round."""
         waiting_for, transactions = self._database.waiting_for, self._session.store.transactions()
         other = next((waiting_for[key] for key in self._locked if key in waiting_for), None)
@@ -234,7 +234,7 @@ class _Batch:
                 raise WatchedKeyChanged
             workspace, outcomes = await self._run_with_pages(reads)
             if workspace.missing_keys or workspace.missing_listings:
-                await self._supply(workspace)
+                await self._supply_missing_inputs(workspace)
                 # Lock the keys, since a lost race would be expensive. Take the lowest priority, so as not to break the
                 # locks of a transaction that is already running.
                 takes_locks = self._is_large() and workspace.has_written() and attempts.take_ticket(last=True)
@@ -283,8 +283,8 @@ class _Batch:
 
         async def read(key: Key) -> GetResult:
             if key in unreserved:
-                return self._counted(await self._get_patiently(key))
-            return self._counted(await self._attempts.read(key, self._expected_keys(), self._is_contended(key)))
+                return self._charge_read(await self._get_patiently(key))
+            return self._charge_read(await self._attempts.read(key, self._expected_keys(), self._is_contended(key)))
 
         if not reads:
             if self._is_large() and await self._attempts.lock_first(self._locked, self._expected_keys()):
@@ -296,7 +296,7 @@ class _Batch:
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
         for count, key in enumerate(self._speculated(), 1):
             if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:
-                reads[key] = self._counted(found)
+                reads[key] = self._charge_read(found)
             if not count % _READS_PER_STEP:
                 await self._session.pause()
         if keys := [key for key in self._keys if key not in reads]:
@@ -315,7 +315,7 @@ class _Batch:
         more."""
         return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
 
-    def _counted(self, found: GetResult) -> GetResult:
+    def _charge_read(self, found: GetResult) -> GetResult:
         self._hold(size_of(found))
         self._database.check_transaction_bytes(self._held_bytes, "reads")
         return found
@@ -370,7 +370,7 @@ class _Batch:
             return False
         if self._held_bytes + size_of(found) > database.transaction_bytes_max:
             return False
-        reads[key] = self._counted(found)
+        reads[key] = self._charge_read(found)
         self._keys.append(key)
         return True
 
@@ -389,7 +389,7 @@ class _Batch:
         self._ran_ms = clock.monotonic_ms() - began_ms
         return outcomes
 
-    async def _supply(self, workspace: Workspace) -> None:
+    async def _supply_missing_inputs(self, workspace: Workspace) -> None:
         """Add the keys that the bodies lacked to the next run's reads, and fetch the listings that they asked for."""
         require_no_conflicts(self._session.store, workspace.missing_keys, "scripts need")
         if workspace.missing_keys:

@@ -42,7 +42,9 @@ _LARGE_MEMBERS: Final = 100
 _LARGE_BYTES: Final = 64 * KIB
 """A value counts as large above either limit. The first part of a collection that is exported in parts is always
 large."""
-_CUT_OFF: Final = "cannot check whether an earlier attempt was applied, as another region is unreachable; retry later"
+_REGION_UNREACHABLE: Final = (
+    "cannot check whether an earlier attempt was applied, as another region is unreachable; retry later"
+)
 _CHANGED_SINCE_ATTEMPT: Final = "an earlier attempt may have been done, and the key has just changed; retry later"
 
 
@@ -96,7 +98,7 @@ def _is_untouched(session: Session, request: PutRequest, found: GetResult, is_re
     """True if nothing has written the key since the first attempt. Raises `Failed` if only a later retry can tell."""
     bounds = session.database.store.history_bounds(request.bucket, request.key)
     if not is_register and not bounds.reaches_all_regions:
-        raise Failed(Failure("unknown", _CUT_OFF))
+        raise Failed(Failure("unknown", _REGION_UNREACHABLE))
     if request.age_ms >= bounds.grace_ms:
         return False
     if not found.context.clock:

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 from quorate.base.errors import CallerError
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data import paged_reads, slices
-from quorate.data.keys import Key, require_lasting_kind
+from quorate.data.keys import Key, refuse_during_conversion
 from quorate.data.session import Operation, Session, size_of
 from quorate.data.transactions.runner import atomically, atomically_if_possible
 from quorate.data.types import elements, in_place
@@ -186,7 +186,7 @@ class InPlace(Generic[V]):
     type of a member's value."""
 
     def __init__(self, session: Session, target: Key, keys: Sequence[Key], operator: Operator) -> None:
-        require_lasting_kind(session.store, keys)
+        refuse_during_conversion(session.store, keys)
         self.session = session
         self.target = target
         self.keys = keys

@@ -105,7 +105,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
-        restarts_ttl = await _has_buckets_ttl(inside, key)
+        restarts_ttl = await _uses_bucket_ttl(inside, key)
         results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_STEP)
         await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
@@ -113,7 +113,7 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     return await atomically(session, [key], change)
 
 
-async def _has_buckets_ttl(session: Session, key: Key) -> bool:
+async def _uses_bucket_ttl(session: Session, key: Key) -> bool:
     """True if the key uses its bucket's TTL, so that even a write that changes no bit changes its expiry."""
     found = await session.get(key)
     expires = any(one.expiry_ms for one in found.siblings)

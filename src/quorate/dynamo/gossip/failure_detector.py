@@ -35,7 +35,7 @@ SUSPICION_RATIO: Final = 0.5
 """A peer is suspected only if more than this fraction of its recent requests have timed out."""
 SLOW_MS: Final = 250.0
 """An answer counts as a success only if it arrives within the peer's network round trip plus this time."""
-RELATIVELY_SLOW: Final = 8.0
+SLOW_PEER_FACTOR: Final = 8.0
 """A peer is slow if its latency, minus its network round trip, exceeds this multiple of the median for all peers."""
 RELATIVELY_SLOW_MIN_MS: Final = 10.0
 """A peer is never slow if its latency exceeds its network round trip by less than this."""
@@ -53,10 +53,10 @@ DISTANCE_WINDOW_MS: Final = 30_000.0
 longer, the peer counts as slow until the old minimum expires."""
 NEAR_MS: Final = 5.0
 """A peer with a shorter round trip than this is near. Reads still prefer the nearest, but timeouts are not extended."""
-FARTHER: Final = 2.0
+FARTHER_PEER_FACTOR: Final = 2.0
 """A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
-"""In addition to the ratio `FARTHER`, the two peers' round trips must differ by at least this much."""
+"""In addition to the ratio `FARTHER_PEER_FACTOR`, the two peers' round trips must differ by at least this much."""
 JITTER: Final = 1.25
 """Answers from a distant peer usually take up to this multiple of its shortest round trip."""
 DISTANT_PROBE_INTERVAL_MS: Final = 1_000.0
@@ -151,13 +151,13 @@ class FailureDetector:
         if latency_ms < state.least_ms:
             state.least_ms = latency_ms
             if latency_ms < state.distance_ms:
-                self._come_nearer(peer, state, latency_ms)
+                self._lower_distance(peer, state, latency_ms)
         if latency_ms < SLOW_MS or latency_ms - self.distant.get(peer, 0.0) < SLOW_MS:
             state.successes += weight
             if state.suspected:
                 self._clear(peer, state)
 
-    def _come_nearer(self, peer: int, state: _Peer, distance_ms: float) -> None:
+    def _lower_distance(self, peer: int, state: _Peer, distance_ms: float) -> None:
         if state.distance_ms < inf:
             # The peer's distance has dropped. Its average latency still includes the old distance, so subtract the
             # difference.
@@ -228,14 +228,14 @@ class FailureDetector:
 
     def _slow_peers(self) -> dict[int, int]:
         connected = {peer: state.latency_ms for peer, state in self._peers.items() if state.connected}
-        latencies = {peer: self._beyond_distance(peer, latency_ms) for peer, latency_ms in connected.items()}
+        latencies = {peer: self._minus_round_trip(peer, latency_ms) for peer, latency_ms in connected.items()}
         known = sorted(latencies[peer] for peer, latency_ms in connected.items() if latency_ms > 0.0)
         if len(known) < 2:
             return {}
-        limit_ms = max(RELATIVELY_SLOW_MIN_MS, RELATIVELY_SLOW * known[(len(known) - 1) // 2])
+        limit_ms = max(RELATIVELY_SLOW_MIN_MS, SLOW_PEER_FACTOR * known[(len(known) - 1) // 2])
         return {peer: 1 for peer, latency_ms in latencies.items() if latency_ms > limit_ms}
 
-    def _beyond_distance(self, peer: int, waited_ms: float) -> float:
+    def _minus_round_trip(self, peer: int, waited_ms: float) -> float:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
     def _farther_peers(self) -> dict[int, int]:
@@ -245,7 +245,7 @@ class FailureDetector:
         farther: dict[int, int] = {}
         group, usual_ms = 0, inf
         for peer in sorted(least_ms, key=least_ms.__getitem__):
-            is_farther = least_ms[peer] > max(FARTHER * usual_ms, usual_ms + FARTHER_MIN_MS)
+            is_farther = least_ms[peer] > max(FARTHER_PEER_FACTOR * usual_ms, usual_ms + FARTHER_MIN_MS)
             group += is_farther
             if is_farther or usual_ms == inf:
                 usual_ms = max(least_ms[peer], known[peer].latency_ms)
@@ -259,9 +259,9 @@ class FailureDetector:
         `quiet_ms` is how long each peer has been silent while a request was outstanding. Former members are ignored.
         """
         judged_ms = {
-            peer: self._beyond_distance(peer, quiet) for peer, quiet in quiet_ms.items() if peer in self._peers
+            peer: self._minus_round_trip(peer, quiet) for peer, quiet in quiet_ms.items() if peer in self._peers
         }
-        usual_ms = {peer: self._beyond_distance(peer, self._peers[peer].latency_ms) for peer in judged_ms}
+        usual_ms = {peer: self._minus_round_trip(peer, self._peers[peer].latency_ms) for peer in judged_ms}
         others = len(self._peers)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:

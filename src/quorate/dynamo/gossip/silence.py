@@ -8,7 +8,7 @@ a short pause.
 - The silence must last `SILENT_MS`, and `SILENCE_FACTOR` times the peer's usual latency. The network round trip to a
   distant peer is subtracted first.
 - If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
-- A peer that responds again is avoided for as long as its silence lasted, up to `ASIDE_MS_MAX`. Otherwise a peer that
+- A peer that responds again is avoided for as long as its silence lasted, up to `AVOIDED_MS_MAX`. Otherwise a peer that
   runs only in brief bursts would be trusted again after each one.
 """
 
@@ -19,7 +19,7 @@ from typing import Final
 
 SILENT_MS: Final = 20.0
 SILENCE_FACTOR: Final = 4.0
-ASIDE_MS_MAX: Final = 1_000.0
+AVOIDED_MS_MAX: Final = 1_000.0
 """The longest time for which reads still avoid a peer after it has begun to respond again."""
 
 
@@ -49,7 +49,7 @@ class Silence:
         for peer, lasted_ms in quiet_ms.items():
             if lasted_ms >= SILENT_MS and lasted_ms >= SILENCE_FACTOR * usual_ms.get(peer, 0.0):
                 silent.append(peer)
-                until_ms[peer] = now_ms + min(lasted_ms, ASIDE_MS_MAX)
+                until_ms[peer] = now_ms + min(lasted_ms, AVOIDED_MS_MAX)
         for peer in [peer for peer, end_ms in until_ms.items() if end_ms <= now_ms]:
             del until_ms[peer]
         before = self.peers.copy()

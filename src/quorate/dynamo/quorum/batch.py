@@ -127,7 +127,7 @@ class Batch(IdBlock):
             request = self.requests[number - self.id - 1]
             if self.is_awaited:
                 self._own_operation_id(request)
-            self._pass_on(replace(message, id=request.number))
+            self._pass_reply_to_operation(replace(message, id=request.number))
         elif type(message) is not (ReadBatchReply if self.read else WriteBatchReply):
             raise PeerError(f"a peer sent an unexpected reply of type {type(message).__name__}")
         elif self.is_awaited:
@@ -160,9 +160,9 @@ class Batch(IdBlock):
             self._answer()
         finally:
             for reply in replies:
-                self._pass_on(reply)
+                self._pass_reply_to_operation(reply)
 
-    def _pass_on(self, reply: PeerMessage) -> None:
+    def _pass_reply_to_operation(self, reply: PeerMessage) -> None:
         dispatch = self.parts.peers.dispatch
         dispatch.on_reply(self.member, reply, dispatch.reply_age_ms)
 

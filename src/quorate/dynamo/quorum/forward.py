@@ -127,7 +127,7 @@ class ForwardOperation:
             self._finish(failure)  # Even a late refusal proves that nothing was done.
         elif self.may_have_arrived and self.is_put:
             self._stop_forwarding()  # An earlier target may have stored the put, so the outcome is unknown.
-        elif not self.is_put and failure.may_pass_within(self._remaining_ms()):
+        elif not self.is_put and failure.is_worth_retrying_within(self._remaining_ms()):
             self._close()
             request = self._request_to_restart(int(self._remaining_ms()) - failure.retry_after_ms)
             self.parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
@@ -215,7 +215,7 @@ class ForwardOperation:
         if remaining_ms > 0 and (not self.may_have_arrived or self.policy.may_take_over):
             self._close()
             parts.ports.count("forwards_taken_over", int(self.may_have_arrived))
-            job.request, job.reply, job.timeout_ms = self.request, self._reply_to_repeat(), remaining_ms
+            job.request, job.reply, job.timeout_ms = self.request, self._reply_callback_for_retry(), remaining_ms
             self.as_fallback(job)
             return
         if self.is_put and self.may_have_arrived:
@@ -231,9 +231,9 @@ class ForwardOperation:
         if self.id in self.parts.peers.requests.pending and left_ms > 0:
             self._close()
             self.parts.ports.count("requests_begun_again")
-            self.restart(self._request_to_restart(left_ms), self._reply_to_repeat())
+            self.restart(self._request_to_restart(left_ms), self._reply_callback_for_retry())
 
-    def _reply_to_repeat(self) -> Callable[[Any], None]:
+    def _reply_callback_for_retry(self) -> Callable[[Any], None]:
         return self._reply_or_unknown if self.may_have_arrived and self.is_put else self.reply
 
     def _reply_or_unknown(self, result: Any) -> None:

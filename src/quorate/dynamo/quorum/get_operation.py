@@ -150,7 +150,7 @@ class GetOperation:
             if not self.placement.coordinates:
                 if self._is_held_back():
                     return self.tally.on_failed(own)
-                record = storage.hints.held_written(list(self.placement.write_replicas), key)
+                record = storage.hints.held_after_flush(list(self.placement.write_replicas), key)
                 body = b"" if record is None else encode_record(record)
                 self.tally.incomplete.append(own)
                 return self.tally.on_answer(own, digest_of(key, body) if body else ABSENT_DIGEST, body)
@@ -392,7 +392,7 @@ class GetOperation:
         failure = parts.peers.too_few_replicas(
             message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
         )
-        if self.may_wait and failure.may_pass_within(left_ms):
+        if self.may_wait and failure.is_worth_retrying_within(left_ms):
             _, bucket, key = split_storage_key(self.key)
             request = GetRequest(bucket, key, self.tally.needed, left_ms - failure.retry_after_ms)
             parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))

@@ -111,7 +111,7 @@ class PutBatches:
             return False
         if not plan.direct or plan.hinted or plan.replicas_without_fallback:
             return False
-        self._follow_commits()
+        self._reset_if_new_commit()
         self._count += 1
         if self._count < self._requests_min and self._count_before < self._requests_min:
             return False
@@ -122,7 +122,7 @@ class PutBatches:
         `replaced` are passed to `RecordStore.queue`."""
         parts, key, timeout_ms = self._parts, put.job.key, put.job.timeout_ms
         parts.storage.records.queue(key, put.body, marker, replaced)
-        self._follow_commits()
+        self._reset_if_new_commit()
         parts.load.in_flight_bytes += len(put.body)
         write: object = (timeout_ms, key, put.body, put.flags, put.previous_digest)
         is_first = True
@@ -138,7 +138,7 @@ class PutBatches:
                 batch.patience_ms = float(timeout_ms)
             is_first = False
 
-    def _follow_commits(self) -> None:
+    def _reset_if_new_commit(self) -> None:
         """Start new batches for the peers if the local store has begun a new group commit.
 
         A batch is sent when its commit is written, so a put in an older batch would be sent before it is stored here.

@@ -79,7 +79,7 @@ REMOTE_RECHECKS: Final = 4
 EXCHANGE_TIMEOUT_MS: Final = 10_000
 """The timeout of one request. It is long because the peer may be throttling its background work."""
 
-_NUMBER_BYTES: Final = 9
+_ENCODED_DIGEST_BYTES: Final = 9
 """The size of an encoded digest."""
 
 Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKeysReply)
@@ -336,7 +336,9 @@ class Exchange:
         latest = await changes.latest_keys(depth)
         reply = await self._ask(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
         theirs = dict(reply.entries)
-        self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _NUMBER_BYTES * (len(theirs) + len(leaves))
+        self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _ENCODED_DIGEST_BYTES * (
+            len(theirs) + len(leaves)
+        )
         mine, remainders = await changes.split_leaves(list(theirs)) or ({}, [])
         self._check_still_valid()
         explained = {
@@ -375,7 +377,7 @@ class Exchange:
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
             raise _ExchangeGivenUp("the peer's reply covers keys outside the requested range")
-        self.figures.payload_bytes += sum(len(key) + _NUMBER_BYTES for key, _ in entries) + 2 * len(leaves)
+        self.figures.payload_bytes += sum(len(key) + _ENCODED_DIGEST_BYTES for key, _ in entries) + 2 * len(leaves)
         size_bytes = sum(map(len, chain.from_iterable(reply.records)))
         self.figures.payload_bytes += size_bytes + sum(map(len, reply.wanted))
         if found.is_transfer:

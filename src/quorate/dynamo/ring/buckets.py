@@ -100,9 +100,9 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if not 0 <= self.ttl <= TTL_S_MAX:
             raise CallerError(f"{_TTL_RULE}; got '{self.ttl}'")
         if self.serialised:
-            self._refuse_own_quorum()
+            self._refuse_custom_quorum()
 
-    def _refuse_own_quorum(self) -> None:
+    def _refuse_custom_quorum(self) -> None:
         """Raise `CallerError` if a `conflicts=none` bucket overrides r, w or strict."""
         needed = {"r": majority(self.n), "w": majority(self.n), "strict": True}
         wrong = [name for name, value in needed.items() if getattr(self, name) != value]
@@ -121,7 +121,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.conflicts == "none"
 
     @property
-    def asks_majorities(self) -> bool:
+    def uses_majority_quorums(self) -> bool:
         return min(self.r, self.w) >= majority(self.n)
 
     @property
@@ -275,7 +275,7 @@ class BucketTable(msgspec.Struct, frozen=True):
             before = other.properties(name)
             waits = name == other.converts or (
                 self.properties(name).serialised
-                and (not before.asks_majorities or (several_regions and not before.serialised))
+                and (not before.uses_majority_quorums or (several_regions and not before.serialised))
             )
             return msgspec.structs.replace(found, conflicts=theirs.conflicts, strict=theirs.strict) if waits else found
 

@@ -75,7 +75,7 @@ def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
     return before - 1 if before else None, after - 1 if after else None
 
 
-def placed_like(pinned_to: int | None, partition: int, partitions: int) -> int:
+def placement_partition(pinned_to: int | None, partition: int, partitions: int) -> int:
     """Return the partition whose preference list a bucket uses for its keys in `partition`."""
     return partition if pinned_to is None else pinned_to % partitions
 

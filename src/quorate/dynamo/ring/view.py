@@ -14,7 +14,7 @@ from typing import Any
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists, Replicas
-from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placed_like
+from quorate.dynamo.ring.schemes import TOGETHER, Quorum, Scheme, placement_partition
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_LAST_WRITE_WINS, FLAG_REGISTER
 
@@ -174,7 +174,9 @@ class ClusterView:
 
     def _build_placements(self, quorum: Quorum) -> list[Placement]:
         lists, count = PreferenceLists(self.ring), self.ring.partitions
-        found = [lists.of(placed_like(quorum.pinned_to, partition, count), quorum.n) for partition in range(count)]
+        found = [
+            lists.of(placement_partition(quorum.pinned_to, partition, count), quorum.n) for partition in range(count)
+        ]
         return [Placement(self._self_number, one.replicas, one.replicas, one.fallbacks) for one in found]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:

@@ -10,7 +10,8 @@ After a power failure, a store may lack its last writes, unless all buckets have
 *suspect*: they bootstrap too, but do not wait for replicas that are down.
 
 A replica that was unreachable also answers `NOT_READY` while a reachable peer still has hints for it. The peer
-reports when it has delivered them. Requests that lack replicas until then are repeated (`Failure.may_pass_within`).
+reports when it has delivered them. Requests that lack replicas until then are repeated
+(`Failure.is_worth_retrying_within`).
 
 A *scheme* `n` is a group of buckets that have the same replicas. Usually `n` is their N (`dynamo.ring.schemes`).
 

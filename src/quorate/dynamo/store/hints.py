@@ -177,7 +177,7 @@ class HintStore:
             actor = 0
         return record, actor
 
-    def held_written(self, replicas: Sequence[int], key: bytes) -> Record | None:
+    def held_after_flush(self, replicas: Sequence[int], key: bytes) -> Record | None:
         """Merge the hints as `held` does, but flush them first, so that a crash cannot undo what a reader has seen."""
         if not self.by_replica:
             return None

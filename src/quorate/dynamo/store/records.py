@@ -264,12 +264,12 @@ class RecordStore:
 
         Raises `StorageError`.
         """
-        stored = self._if_unchanged(key, digest)
+        stored = self._read_if_unchanged(key, digest)
         if stored is not None:
             self.remove_read(key, stored, callback, argument)
         return stored is not None
 
-    def _if_unchanged(self, key: bytes, digest: int) -> Stored | None:
+    def _read_if_unchanged(self, key: bytes, digest: int) -> Stored | None:
         try:
             stored = self.read(key)
         except DamagedRecord:
@@ -292,7 +292,7 @@ class RecordStore:
     def replace_collected(self, key: bytes, digest: int, body: bytes, callback: CommitCallback, argument: Any) -> bool:
         """Replace the record by `body`, which is the same record after garbage collection of tombstones. Returns False
         if the stored record no longer has `digest`."""
-        stored = self._if_unchanged(key, digest)
+        stored = self._read_if_unchanged(key, digest)
         if stored is not None:
             self.write(key, body, stored[1], False, callback, argument, digest)
         return stored is not None

@@ -174,15 +174,15 @@ class Trees:
         if key in self._damaged:
             return False
         self._remember_damaged(key)
-        self._rebuild_around(key)
+        self._rebuild_partition_of(key)
         return True
 
     def on_record_intact(self, key: bytes) -> None:
         """Put the record of `key` back into the trees: it was reported as damaged, but has now been read intact."""
         del self._damaged[key]
-        self._rebuild_around(key)
+        self._rebuild_partition_of(key)
 
-    def _rebuild_around(self, key: bytes) -> None:
+    def _rebuild_partition_of(self, key: bytes) -> None:
         """Rebuild the partition of `key`, unless a running rebuild has yet to reach the key."""
         partition = key[0] << 8 | key[1]
         walked = self._partitions_to_rebuild.get(partition)

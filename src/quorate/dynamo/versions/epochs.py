@@ -113,7 +113,7 @@ class Epochs:
         self._reserve()
         return above
 
-    def pass_over(self, known_epoch: int, done: Callable[[], None]) -> None:
+    def skip_epochs_past(self, known_epoch: int, done: Callable[[], None]) -> None:
         """Skip past `known_epoch`, so that this node's actors differ from those in another cluster's backup.
 
         That cluster may have had a member with this node's number. A restore calls this before it stores the records.

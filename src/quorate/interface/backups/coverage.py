@@ -58,7 +58,7 @@ def _uncovered_in_region(
         incomplete = [number for number in near if number in receiving or copies.get(number, everything)]
         if properties.get(bucket, properties[DEFAULTS]).strict or len(near) <= quorum.before.n:
             replicated[quorum] = None
-        elif _copies_among(incomplete, near, quorum, metadata) >= _copies_that_stay(quorum.before):
+        elif _copies_among(incomplete, near, quorum, metadata) >= _guaranteed_copies(quorum.before):
             return [True] * ring.partitions
 
     def covered(partition: int) -> bool:
@@ -85,7 +85,7 @@ def _copies_among(members: list[int], near: list[int], quorum: Quorum, metadata:
     return len(members)
 
 
-def _copies_that_stay(quorum: Quorum) -> int:
+def _guaranteed_copies(quorum: Quorum) -> int:
     """The fewest nodes that are sure to keep an acknowledged write, in a bucket that uses fallbacks."""
     return max(1, min(quorum.w // 2 + 1, quorum.n - 1))
 

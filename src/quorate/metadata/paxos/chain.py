@@ -118,7 +118,7 @@ class RingChain:
         rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)
         return self._ledger.hold(verdict) if rests_on_disk else self._ledger.free(verdict)
 
-    def news_for(self, known: RingId) -> RingValue | None:
+    def ring_if_newer_than(self, known: RingId) -> RingValue | None:
         ring = self.confirmed
         return ring if ring.position > known.position else None
 
@@ -178,7 +178,7 @@ class RingChain:
         (`recovery`)."""
         state = self._ledger.now
         if question.base != state.ring.id:
-            return RecoveryAnswer(question.base, question.nonce, False, self.news_for(question.base))
+            return RecoveryAnswer(question.base, question.nonce, False, self.ring_if_newer_than(question.base))
         if state.wiped:
             return RecoveryAnswer(question.base, question.nonce, False)
         counting = self._attempt is not None and self._attempt.awaits_votes

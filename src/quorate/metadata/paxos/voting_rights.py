@@ -45,7 +45,9 @@ def state_after_adoption(state: LedgerState, ring: RingValue) -> LedgerState:
     if memory is Memory.WHOLE:
         return LedgerState(ring, memory)
     if ring.forced > known.forced:
-        return state_after_forced_recovery(ring) if _is_younger(state, ring) else LedgerState(ring, Memory.LOST)
+        return (
+            state_after_forced_recovery(ring) if _was_forced_after_loss(state, ring) else LedgerState(ring, Memory.LOST)
+        )
     if memory is Memory.LOST or (memory is Memory.FOUNDING and ring.version > known.version + 1):
         return LedgerState(ring, Memory.LOST)
     return LedgerState(ring, Memory.RECOVERED, younger_from=_younger_from(state))
@@ -85,7 +87,7 @@ def _younger_from(state: LedgerState) -> int:
     return state.younger_from or state.ring.version + (state.memory != Memory.FOUNDING)
 
 
-def _is_younger(state: LedgerState, ring: RingValue) -> bool:
+def _was_forced_after_loss(state: LedgerState, ring: RingValue) -> bool:
     """True if the forced `ring` was provably made after this member lost its votes."""
     known = state.ring
     base_version = ring.version - (ring.forced - known.forced) * FORCED_VERSIONS

@@ -35,7 +35,7 @@ from quorate.dynamo.ring.schemes import (
     counts_of,
     is_copied,
     pins_of,
-    placed_like,
+    placement_partition,
     regions_kept,
 )
 from quorate.dynamo.ring.transition import Stage, StagedRing, Transition
@@ -138,7 +138,7 @@ class JointPlacements:
     def _placed_like(self, partition: int, scheme: Scheme) -> tuple[int, int]:
         """Return the partitions whose preference lists apply to `partition`, before and after the plan."""
         (before, after), count = pins_of(scheme), self.ring.partitions
-        return placed_like(before, partition, count), placed_like(after, partition, count)
+        return placement_partition(before, partition, count), placement_partition(after, partition, count)
 
     def _serving_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
         """Return the preference lists that serve the clients of `region`, before and after the plan."""
@@ -273,7 +273,7 @@ class JointPlacements:
                 *(lists.copy_regions(n, kept) if is_copied(scheme) else []),
             ]:
                 for partition in range(count):
-                    counter.update(lists.of(region).replicas(placed_like(pin, partition, count), n))
+                    counter.update(lists.of(region).replicas(placement_partition(pin, partition, count), n))
         return held
 
     def _make(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:

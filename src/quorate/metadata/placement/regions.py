@@ -84,7 +84,7 @@ def tokens_by_member(side: Ring | Side) -> Counter[int]:
     return found
 
 
-def nodes_of_largest(members: Sequence[Member]) -> int:
+def largest_region_size(members: Sequence[Member]) -> int:
     return max(map(len, members_by_region(members).values()))
 
 
@@ -120,7 +120,7 @@ def deciding_bits(properties: BucketProperties, side: Collection[str], regions: 
     return sum(1 << regions.index(region) for region in deciding) | (TOGETHER if len(deciding) > 1 else 0)
 
 
-def with_first(side: Side, region: str) -> Side:
+def with_first_region(side: Side, region: str) -> Side:
     owners = owners_by_region(side)
     return Side(side.members, owners.pop(region), owners)
 

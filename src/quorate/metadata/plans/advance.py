@@ -144,7 +144,7 @@ def unreachable_readers(
 
     def lacking(before: Sequence[int], concerned: list[Quorum]) -> tuple[list[int], int]:
         away = [number for number in before if number in down and number not in transition.stopped]
-        return away, len(away) - _readers_max(concerned)
+        return away, len(away) - _outdated_replicas_max(concerned)
 
     return _confirmations(placements, quorums, lacking)
 
@@ -160,7 +160,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
         away = [number for number in living if number in down]
         sources = max(sources_needed(pair[0], living, quorum) for quorum in concerned)
         bootstrapped = transition.stage == Stage.READ_NEW
-        if (not bootstrapped and len(living) - len(away) < sources) or len(away) > _readers_max(concerned):
+        if (not bootstrapped and len(living) - len(away) < sources) or len(away) > _outdated_replicas_max(concerned):
             needed.update(dict.fromkeys(away, True))
         if not bootstrapped:
             whole = [number for number in pair[1] if number not in down]
@@ -227,7 +227,7 @@ def _unconfirmed_replicas(
         if transition.stage == Stage.READ_OLD:
             needed = max(sources_needed(before, living, quorum) for quorum in concerned)
             return lagging, needed - (len(living) - len(lagging))
-        return lagging, len(lagging) - _readers_max(concerned)
+        return lagging, len(lagging) - _outdated_replicas_max(concerned)
 
     return _confirmations(placements, quorums, lacking)
 
@@ -252,7 +252,7 @@ def _confirmations(
     return Waiting("confirmation", tuple(sorted(waited_for)), worst, partitions) if waited_for else None
 
 
-def _readers_max(quorums: Sequence[Quorum]) -> int:
+def _outdated_replicas_max(quorums: Sequence[Quorum]) -> int:
     """Return how many old replicas may still use an older ring: R − 1, too few to answer a read by themselves.
 
     R is the smallest among the `quorums` with R + W > N. The others promise no fresh reads, and set no limit.

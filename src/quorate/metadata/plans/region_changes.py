@@ -18,7 +18,7 @@ from quorate.metadata.placement.regions import (
     regions_of,
     shown_region,
     sizes_of,
-    with_first,
+    with_first_region,
 )
 from quorate.metadata.plans.losses import bucket_argument, format_bucket_names, shown_bucket
 
@@ -55,7 +55,7 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
     if not counts or sizes.get(first, 0) >= had[first]:
         return after
     n = max(counts)
-    return with_first(after, max(sizes, key=lambda region: min(n, sizes[region])))
+    return with_first_region(after, max(sizes, key=lambda region: min(n, sizes[region])))
 
 
 def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
@@ -97,7 +97,7 @@ def _format_names(lost: list[BucketRegions]) -> str:
     return format_bucket_names([name for name, _, _ in lost[:BUCKETS_NAMED_MAX]]) + more
 
 
-def check_unnamed(region: str, table: BucketTable) -> None:
+def check_no_bucket_names_region(region: str, table: BucketTable) -> None:
     """Raise `CallerError` if any bucket's `regions` property lists `region`. Checked before a region is renamed."""
     for name, properties in table.all_properties().items():
         if region in properties.region_names:

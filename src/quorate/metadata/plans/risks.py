@@ -17,7 +17,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS, copies_for, majority
 from quorate.dynamo.ring.schemes import Quorum, Scheme
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.regions import members_by_region, nodes_of_largest, shown_region
+from quorate.metadata.placement.regions import largest_region_size, members_by_region, shown_region
 from quorate.metadata.plans.losses import bucket_argument, shown_bucket
 from quorate.metadata.plans.succession import hosts_of
 
@@ -40,7 +40,7 @@ class Risk(msgspec.Struct, frozen=True):
 def permanently_refused(metadata: ClusterMetadata) -> list[Risk]:
     """Return the buckets whose r or w exceeds the number of members, now or after the current plan."""
     ring, quorums = metadata.ring, metadata.quorums()
-    left = nodes_of_largest(ring.members if ring.transition is None else ring.transition.after.members)
+    left = largest_region_size(ring.members if ring.transition is None else ring.transition.after.members)
     found = []
     # Order the suggested commands so that each is valid after those before it. Buckets that inherit the default n come
     # first, then the defaults, then buckets with their own n.

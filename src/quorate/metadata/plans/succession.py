@@ -73,7 +73,7 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
 def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> ClusterMetadata:
     """Return the metadata that begins `plan`, which ends with the bucket table `buckets`. Raises `CallerError`."""
     wanted = replace(present, buckets=buckets, former=present.buckets)
-    changes = _has_sides(wanted)
+    changes = _changes_any_quorum(wanted)
     if is_renaming(present.ring, plan.after):
         # Rename in one step. During a plan, the old and the new name would look like two regions.
         return replace(present, ring=steady_ring(present.ring, plan.after))
@@ -83,31 +83,33 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
     # During the plan, both the old and the new regions exist, so the limit applies to them together.
     check_regions(begun.ring.members)
-    ring = with_connect_stage(start(present.ring, plan, staged=_has_sides(begun) or _changes_first(begun)))
-    return _bootstrap_next_first(
+    ring = with_connect_stage(
+        start(present.ring, plan, staged=_changes_any_quorum(begun) or _changes_first_region(begun))
+    )
+    return _mark_first_region_bootstrap(
         replace(present, ring=ring, buckets=buckets, former=present.buckets if changes else None)
     )
 
 
-def _changes_first(begun: ClusterMetadata) -> bool:
+def _changes_first_region(begun: ClusterMetadata) -> bool:
     """True if the plan changes which region grants some bucket's leases (`node.available.leases.first_region`)."""
     placements = JointPlacements(begun.ring)
     return any(placements.changes_first(one.scheme) for one in quorums(begun))
 
 
-def _bootstrap_next_first(begun: ClusterMetadata) -> ClusterMetadata:
+def _mark_first_region_bootstrap(begun: ClusterMetadata) -> ClusterMetadata:
     """If the plan moves a bucket's leases to another region, note in the ring that the new region must first copy the
     data.
 
     The note is needed because plans begun by older releases skip that copy.
     """
     transition = begun.ring.transition
-    if transition is None or not _changes_first(begun):
+    if transition is None or not _changes_first_region(begun):
         return begun
     return replace(begun, ring=replace(begun.ring, transition=replace(transition, fills_next_first=True)))
 
 
-def _has_sides(metadata: ClusterMetadata) -> bool:
+def _changes_any_quorum(metadata: ClusterMetadata) -> bool:
     """True if the plan changes any bucket's n, r, w or regions."""
     return any(quorum.former is not None for quorum in quorums(metadata))
 
@@ -182,7 +184,7 @@ def _begin_bucket_plan(present: ClusterMetadata, buckets: BucketTable, former: B
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
     begun = begin(ring, plan, side_of(ring), [])
-    return _bootstrap_next_first(replace(present, ring=begun, buckets=buckets, former=former))
+    return _mark_first_region_bootstrap(replace(present, ring=begun, buckets=buckets, former=former))
 
 
 def advance_stage(present: ClusterMetadata, away: Collection[int] = (), wall_ms: int = 1) -> ClusterMetadata:

@@ -255,7 +255,7 @@ class _Watchers:
         except (StorageError, Overloaded):
             return
         if register is None or not (holds_values(register) or register.pending):
-            self._skip_absence(key, {} if register is None else register.clock)
+            self._keep_absent_watches_asleep(key, {} if register is None else register.clock)
         if key in self._pushes:
             self._release_served(key, register)
         if register is None:
@@ -273,7 +273,7 @@ class _Watchers:
             self._groups.update_follower(key, watch[0])
             self._wake(*watch)
 
-    def _skip_absence(self, key: bytes, clock: VersionVector) -> None:
+    def _keep_absent_watches_asleep(self, key: bytes, clock: VersionVector) -> None:
         """Do not wake the clients that last found the key absent if it is absent again: another client has already
         taken what was pushed.
         """

@@ -47,7 +47,7 @@ _BUSY_BYTES_PER_ROW: Final = 128
 garbage per row before it is collected."""
 _KEYS_AT_ONCE_MAX: Final = 1_024
 _PAUSE_MS: Final = 1.0
-_WALK_RESTS: Final = 6
+_SCAN_PAUSE_FACTOR: Final = 6
 """The scan of all paged keys pauses this many times longer than other scans after it has waited for the disk, because
 it runs continuously while records change.
 """
@@ -142,7 +142,7 @@ class PageCollector(Component):
                 break
             self._walk_from = prefix_end(page_key(key))
             self._walked += 1
-            rest_ms = _WALK_RESTS * time.rest_ms()
+            rest_ms = _SCAN_PAUSE_FACTOR * time.rest_ms()
             if self._verifies or not paged_bytes(await self._record_of(key)):
                 due.append(key)
             await pause(self._ports, 5 * _PAUSE_MS + rest_ms)

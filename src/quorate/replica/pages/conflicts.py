@@ -12,7 +12,7 @@ from quorate.base.node_ports import Ports
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
 from quorate.replica.pages.store import CONFLICT, PageStore
-from quorate.values.collections.conflicts import PagedConflict, telling, told_by_trees
+from quorate.values.collections.conflicts import PagedConflict, conflict_report_with_trees, telling
 from quorate.values.pages.layout import roots_of
 from quorate.values.plain.second_round import Told
 
@@ -30,7 +30,7 @@ class ConflictReplies:
     def report_conflict(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
         """Reply with the local versions that conflict with the put. On failure, reply with an error, which does not
         count towards the write quorum."""
-        if (found := told_by_trees(conflict)) is not None:
+        if (found := conflict_report_with_trees(conflict)) is not None:
             reply(found)
         elif self._free:
             run(self._conflict_report(conflict, self._free.pop()), reply)

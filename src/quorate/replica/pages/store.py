@@ -302,7 +302,11 @@ class PageStore:
         own = self.own_record(key)
         if own is None or own == record:
             return
-        if key in self._keys_being_merged or self.cold_for_merge(key, own, record) or self._is_long(key, own, record):
+        if (
+            key in self._keys_being_merged
+            or self.cold_for_merge(key, own, record)
+            or self._is_long_merge(key, own, record)
+        ):
             raise LongMerge(self.of(key), roots_of(record.elements), record)
 
     def cold_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
@@ -316,7 +320,7 @@ class PageStore:
             return []  # The merge itself reports the failure.
         return []
 
-    def _is_long(self, key: bytes, own: Record, record: Record) -> bool:
+    def _is_long_merge(self, key: bytes, own: Record, record: Record) -> bool:
         if not is_paged(own) and not is_paged(record):
             return False
         try:
@@ -333,7 +337,7 @@ class PageStore:
             await self._warm_differences(key, self.own_record(key), record)
             await self._cold_reads.warmed(partial(self.cold_for_merge, key, self.own_record(key), record))
             own = self.own_record(key)
-            if own is not None and self._is_long(key, own, record):
+            if own is not None and self._is_long_merge(key, own, record):
                 self._merges[key] = await self._merged_in_steps(key, own, record, pause)
         except StorageError as error:
             self._keys_being_merged.discard(key)

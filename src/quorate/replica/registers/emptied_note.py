@@ -50,7 +50,7 @@ class EmptiedNote:
             return False
         return self.buckets is None or bucket_name(bucket) in self.buckets
 
-    def bars_plan(self) -> bool:
+    def blocks_ring_change(self) -> bool:
         """True if the running ring change must wait, because new replicas would serve keys affected by the lost
         disk."""
         view, metadata = self._view, self._view.metadata

@@ -77,14 +77,14 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     for sibling in changed:
         operations = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
         if len(before.siblings) > READ_OPERATIONS_MIN:
-            operations += _without_room(before, new, sibling)
+            operations += _overflowing_replaced_ids(before, new, sibling)
         entries += [
             (one, sibling.actor, sibling.counter, sibling.time) for one in operations if one != sibling.operation
         ]
     return entries
 
 
-def _without_room(old: Record, new: Record, write: Sibling) -> list[int]:
+def _overflowing_replaced_ids(old: Record, new: Record, write: Sibling) -> list[int]:
     """The ids of the puts that `write` has read and replaced, or an empty list if they all fit into `write.ended`."""
     is_blind = write.kind != TOMBSTONE and write.kind & BLIND and not write.origin
     is_next = writes_after(new.clock, old.clock) == 1 and not covers(old.clock, write.actor, write.counter)

@@ -129,7 +129,7 @@ class BackupReader:
                     self._note_lost(key)
                     continue
             if self._with_deduplication:
-                body = self._without_ended_attempts(key, body, shows_one)  # noqa: PLW2901
+                body = self._without_duplicate_retries(key, body, shows_one)  # noqa: PLW2901
             if not body.startswith(_NEVER_WRITTEN, 1):
                 yield (
                     key if named == prefix else named + key[len(prefix) :],
@@ -140,7 +140,7 @@ class BackupReader:
         """Yield the encoded pages of the record that `records` has just yielded, children first."""
         return self._stored_pages.pages_under(self._pages, roots_in(body))
 
-    def _without_ended_attempts(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
+    def _without_duplicate_retries(self, key: bytes, body: bytes, shows_one: bool) -> bytes:
         """Hide siblings that are duplicates of a retried write.
 
         Merging parts from both sides of a network partition can bring two attempts of one write together.

@@ -45,7 +45,7 @@ class _GoodBackup(msgspec.Struct):
     began_s: int
 
 
-class _Written:
+class _PartState:
     """The state of this node's current or most recent part of a backup."""
 
     def __init__(self, folder: str, backup_id: str, node: Node, regional: bool) -> None:
@@ -90,7 +90,7 @@ class BackupService:
         self._last_path = directory.path / LAST_BACKUP_NAME
         self._is_pruning = False
         self._scheduler = scheduler
-        self._written: _Written | None = None
+        self._written: _PartState | None = None
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
         shutil.rmtree(copy, ignore_errors=True)
         try:
@@ -128,7 +128,7 @@ class BackupService:
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        written = self._written = _Written(folder, backup_id, self._node, regional)
+        written = self._written = _PartState(folder, backup_id, self._node, regional)
         identity, describe = self._identity, partial(self._describe, written)
         how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress)
         writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
@@ -235,7 +235,7 @@ class BackupService:
     def _running(self) -> bool:
         return self._written is not None and not self._written.ended
 
-    def _write(self, written: _Written, writer: Writer[Any]) -> None:
+    def _write(self, written: _PartState, writer: Writer[Any]) -> None:
         """Write the part, and record the outcome in `written`. Runs in the backup thread."""
 
         def on_copied() -> None:
@@ -254,7 +254,7 @@ class BackupService:
         written.seconds = time.monotonic() - written.began_s
         written.ended = True
 
-    def _describe(self, written: _Written, files: list[StoredFile]) -> Part:
+    def _describe(self, written: _PartState, files: list[StoredFile]) -> Part:
         node, identity = self._node, self._identity
         return Part(
             backup=written.backup_id,

@@ -195,7 +195,7 @@ def mark_served(path: Path) -> None:
             write_cluster_file(path, msgspec.structs.replace(cluster, new=False))
 
 
-def keep_secret(path: Path, newer: ClusterFile) -> None:
+def copy_secrets_into(path: Path, newer: ClusterFile) -> None:
     """Copy the secrets of the `newer` file into the cluster file at `path`. Raises `StartupError`."""
     cluster = read_cluster_file(path)
     if cluster is not None and cluster.membership_key != newer.membership_key:

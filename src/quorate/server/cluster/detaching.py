@@ -23,7 +23,7 @@ from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import MIGRATING_LEVEL
 from quorate.base.ports import Space
 from quorate.compat.rings import migrated_ring
-from quorate.metadata.contents import of_another_cluster
+from quorate.metadata.contents import as_detached_cluster
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
@@ -63,7 +63,7 @@ def detach(path: Path, name: str, peers: Mapping[str, str]) -> Identity:
         if identity.engine != "memory":
             _convert_store(directory.store_path, cluster_id, peers)
         if cluster.cluster_id != cluster_id:
-            converted = cluster.with_ring(of_another_cluster(cluster.founding(), cluster_id, peers))
+            converted = cluster.with_ring(as_detached_cluster(cluster.founding(), cluster_id, peers))
             write_cluster_file(directory.cluster_path, replace(converted, addresses=None, copy_of=origin))
         level = max(identity.feature_level, MIGRATING_LEVEL)
         identity = replace(identity, cluster_id=cluster_id, feature_level=level)
@@ -83,7 +83,7 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
         if ring.cluster_id != cluster_id:
             # The copies may be from different moments and have different rings. So each must ask all others before it
             # votes.
-            state = LedgerState(of_another_cluster(ring, cluster_id, peers), Memory.LOST)
+            state = LedgerState(as_detached_cluster(ring, cluster_id, peers), Memory.LOST)
             document = sealed(msgspec.msgpack.encode(state))
             engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])
         engine.purge(Space.META)  # The copy must not contain the original's secrets.

@@ -42,7 +42,7 @@ from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import reason
 
 PROGRESS_INTERVAL_S: Final = 10.0
-_REACH_NAME: Final = "engine.reach"
+_FORMAT_1_FILE_NAME: Final = "engine.reach"
 """A file that only stores of format 1 have."""
 
 log = logging.getLogger("quorate.server")
@@ -68,8 +68,8 @@ def convert(directory: DataDirectory, upgrade: Conversion) -> None:
         if _has_old_store(directory):
             _convert_store(directory.store_path, upgrade)
         write_cluster_file(directory.cluster_path, upgrade.cluster)
-        if (directory.store_path / _REACH_NAME).exists():
-            (directory.store_path / _REACH_NAME).unlink()
+        if (directory.store_path / _FORMAT_1_FILE_NAME).exists():
+            (directory.store_path / _FORMAT_1_FILE_NAME).unlink()
             sync_directory(directory.store_path)
     except (OSError, StorageError) as error:
         cause = reason(error) if isinstance(error, OSError) else error
@@ -161,7 +161,7 @@ def _is_old_file(path: Path) -> bool:
 def _has_old_store(directory: DataDirectory) -> bool:
     store = directory.store_path
     with contextlib.suppress(OSError):  # Opening the store will report the error.
-        return (store / _REACH_NAME).exists() or (read_marker_fields(store) or {}).get("format") == 1
+        return (store / _FORMAT_1_FILE_NAME).exists() or (read_marker_fields(store) or {}).get("format") == 1
     return False
 
 
@@ -203,7 +203,7 @@ def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> Clu
 
 
 def _convert_store(path: Path, upgrade: Conversion) -> None:
-    (path / _REACH_NAME).touch()  # This file flags the store as old until the upgrade is complete.
+    (path / _FORMAT_1_FILE_NAME).touch()  # This file flags the store as old until the upgrade is complete.
     sync_directory(path)
     _convert_marker(path)
     with contextlib.closing(_engine(path)) as engine:

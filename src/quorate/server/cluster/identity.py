@@ -96,7 +96,7 @@ def identify(
     given = given_cluster(configuration)
     known, made = directory.identity(), False
     if configuration.new_cluster:
-        refuse_used(directory, known is not None)
+        refuse_new_cluster_if_used(directory, known is not None)
     if known is not None:
         identity, cluster = known, _resume(configuration, directory, known, given)
     elif joined is not None:
@@ -165,7 +165,7 @@ def empty_directory_error(path: Path) -> StartupError:
     )
 
 
-def refuse_used(directory: DataDirectory, used: bool) -> None:
+def refuse_new_cluster_if_used(directory: DataDirectory, used: bool) -> None:
     """Raise `StartupError` if `--new-cluster` is given for a directory whose cluster has served clients. If the
     directory has no cluster file, `used` decides."""
     kept = read_cluster_file(directory.cluster_path)
@@ -244,7 +244,7 @@ def _identify_new_directory(
             raise empty_directory_error(directory.path)
         cluster = kept or make_cluster(
             configuration,
-            [(configuration.name or NAME_DEFAULT, addresses_of_new(configuration, configuration.password)[1])],
+            [(configuration.name or NAME_DEFAULT, addresses_of_new_node(configuration, configuration.password)[1])],
         )
         name = configuration.name or cluster.ring.members[0].name
         if not configuration.name and len(cluster.ring.members) > 1:
@@ -268,7 +268,7 @@ def _identify_new_directory(
     return identity, cluster, made
 
 
-def addresses_of_new(configuration: NodeConfiguration, password: str) -> tuple[dict[str, str], dict[str, str]]:
+def addresses_of_new_node(configuration: NodeConfiguration, password: str) -> tuple[dict[str, str], dict[str, str]]:
     """Return the listening and advertised addresses of a node that is in no ring yet. Raises `StartupError`.
 
     `password` is the password for its clients, without which it may only listen on loopback.

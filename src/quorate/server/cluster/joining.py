@@ -45,13 +45,13 @@ from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.admin.plans.candidates import as_member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
 from quorate.server.cluster.founders import Founders
-from quorate.server.cluster.identity import NewMembership, addresses_of_new, given_cluster
+from quorate.server.cluster.identity import NewMembership, addresses_of_new_node, given_cluster
 from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
 from quorate.server.network.certificates import ClientTls, peer_tls
 from quorate.server.network.client_ports import check_free
-from quorate.server.runtime.output import EventWriter, log_as
+from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.stopping import unless_stopped, watch_stop
 
 log = logging.getLogger("quorate.server")
@@ -81,7 +81,7 @@ def wait_to_be_joined(
     `StartupError`."""
     application = prepare(configuration, directory)
     candidacy = application.candidacy
-    log_as(configuration, candidacy.name, attached)
+    configure_node_log(configuration, candidacy.name, attached)
     tls = ClientTls.from_configuration(configuration)
     directory.save_candidate(Candidate(candidacy.id, candidacy.name, candidacy.key))
 
@@ -89,7 +89,7 @@ def wait_to_be_joined(
         stopping = asyncio.Event()
         watch_stop(asyncio.get_running_loop(), stopping, attached)
         waiting = Waiting(application, EventWriter(candidacy.name).emit)
-        address = addresses_of_new(configuration, application.settings.password)[0]["http"]
+        address = addresses_of_new_node(configuration, application.settings.password)[0]["http"]
         async with serve_health_checks(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
             return await waiting.run(stopping)
 
@@ -171,7 +171,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinA
             "file of --config. To join a running cluster, you can also name a member's cluster.json with --cluster"
         )
     password = configuration.password or (given.password if given is not None else "")
-    listen, told = addresses_of_new(configuration, password)
+    listen, told = addresses_of_new_node(configuration, password)
     check_free(listen)
     engine: EngineName = configuration.engine or (given.engine if given is not None else "rocksdb")
     key = known.key if known is not None else secrets.token_hex(KEY_BYTES)

@@ -24,7 +24,7 @@ from quorate.metadata.contents import of_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.handshake import Credentials
-from quorate.server.cluster.cluster_file import ClusterFile, keep_secret, write_cluster_file
+from quorate.server.cluster.cluster_file import ClusterFile, copy_secrets_into, write_cluster_file
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.data_directory import DataDirectory
 
@@ -32,7 +32,7 @@ log = logging.getLogger("quorate.server")
 
 
 @dataclass(repr=False)
-class RingCopy:
+class ClusterFileUpdater:
     """Writes each new ring of the running member `number` to DIR/cluster.json."""
 
     directory: DataDirectory
@@ -72,7 +72,7 @@ class RingCopy:
         if self.directory.identity_path.exists():
             write_cluster_file(self.directory.cluster_path, wanted)
             if self.shared:
-                keep_secret(Path(self.shared), wanted)
+                copy_secrets_into(Path(self.shared), wanted)
 
 
 def credentials_of(secrets: Sequence[ClusterSecret]) -> Credentials:

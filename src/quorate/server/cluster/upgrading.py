@@ -79,7 +79,7 @@ def check_upgrade(
     peers = _peers_in(cluster, standing.identity.name) if ask_peers else {}
     # Skip the check for an unfinished plan if another member is already migrated, because the earlier release may then
     # lack the majority to finish the plan.
-    if not _ask_levels(configuration, peers, cluster.cluster_id):
+    if not _check_peer_levels(configuration, peers, cluster.cluster_id):
         _refuse_unsafe_plan(directory.cluster_path)
     return conversion
 
@@ -90,7 +90,7 @@ def check_newcomer(configuration: NodeConfiguration) -> None:
     peers = {address: address for address in configuration.join}
     if given is not None and _has_lower_level(Path(configuration.cluster)):
         peers |= _peers_in(given, configuration.name)
-    _ask_levels(configuration, peers, "" if given is None else given.cluster_id)
+    _check_peer_levels(configuration, peers, "" if given is None else given.cluster_id)
 
 
 def _upgrade_member(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool) -> None:
@@ -127,7 +127,7 @@ def _peers_in(cluster: ClusterFile, own_name: str) -> dict[str, str]:
     return {member.peer_address: member.name for member in cluster.ring.members if member.name != own_name}
 
 
-def _ask_levels(configuration: NodeConfiguration, peers: Mapping[str, str], cluster_id: str) -> bool:
+def _check_peer_levels(configuration: NodeConfiguration, peers: Mapping[str, str], cluster_id: str) -> bool:
     """Return True if any of `peers` (address → name) is running. Raises `StartupError` if one is too old."""
     levels = levels_at(list(peers), cluster_id, peer_tls(configuration)) if peers else {}
     if lower := [peers[address] for address, level in levels.items() if level < FEATURE_LEVEL_MIN]:

@@ -40,11 +40,13 @@ class _NoStore:
         """Ignore the event, because a waiting node has no metrics."""
 
 
-async def _not_yet(call: Call) -> web.StreamResponse:
+async def _answer_not_ready(call: Call) -> web.StreamResponse:
     return await readyz(call)
 
 
-_ROUTES: Final = tuple(route if route in HEALTH else replace(route, handler=_not_yet, open=True) for route in ROUTES)
+_ROUTES: Final = tuple(
+    route if route in HEALTH else replace(route, handler=_answer_not_ready, open=True) for route in ROUTES
+)
 
 
 @asynccontextmanager

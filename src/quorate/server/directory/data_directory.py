@@ -297,7 +297,7 @@ def write_host_file(path: Path, name: str, workers: int) -> None:
         write_document(path / WORKERS_FILE, HostFile(name, workers))
 
 
-def keep_private() -> None:
+def set_private_umask() -> None:
     """Set the process's umask, so that all new files and directories are accessible to this user only."""
     os.umask(GROUP_AND_OTHER_BITS)
 

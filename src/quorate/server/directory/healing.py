@@ -30,7 +30,7 @@ from quorate.adapters.storage.salvage import (
     LOST_WRITES_NAME,
     kept_gaps,
     prepare,
-    refuse_cutting_log,
+    refuse_lossy_log_truncation,
     salvage,
 )
 from quorate.adapters.storage.shutdown_marker import mark_restored
@@ -77,7 +77,9 @@ class StoreHealing:
                 mark_restored(self._path)
         except OSError as error:
             raise open_error(self._path, error) from error
-        return RocksDbEngine(self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_cutting_log)
+        return RocksDbEngine(
+            self._path, deliver, block_cache_bytes=block_cache_bytes, on_torn_log=refuse_lossy_log_truncation
+        )
 
     def rebuild(self, damage: DamagedStore) -> None:
         """Rebuild the closed store, before the node starts again. Raises `StartupError` if starting again would not

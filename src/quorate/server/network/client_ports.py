@@ -34,7 +34,7 @@ DRAIN_MS: Final = 2_000
 POPS_DRAIN_MS: Final = 20_000
 """How long a stopping node waits for pops (such as BLPOP) and transactions whose outcome is still unknown. The service
 files in `deploy/` allow 30 s for a stop."""
-_RECORDING_S: Final = 0.5
+_AFTER_LAST_POP_S: Final = 0.5
 """How long a stopping node keeps serving after its last pop, so that queue workers can record the jobs they took."""
 _POLL_INTERVAL_S: Final = 0.02
 _LAST_BYTES_S: Final = 0.1
@@ -126,7 +126,7 @@ async def wind_down(server: RespServer, hand_over: Callable[[], bool]) -> None:
             break
         await asyncio.sleep(_POLL_INTERVAL_S)
     if server.connections:
-        await asyncio.sleep(_RECORDING_S)
+        await asyncio.sleep(_AFTER_LAST_POP_S)
 
 
 async def drain(server: RespServer | HttpServer) -> None:

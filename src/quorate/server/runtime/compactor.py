@@ -85,7 +85,7 @@ class Compactor:
         if self._served == self._requested:
             return self._figures
         figures = self._figures
-        return figures if figures["state"] == "compacting" else _begun(self.usage)
+        return figures if figures["state"] == "compacting" else _initial_progress(self.usage)
 
     def _run(self) -> None:
         while not self._stopping:
@@ -128,7 +128,7 @@ class Compactor:
     def _compact(self, show: Callable[[dict[str, Any]], None], needs_records: Callable[[], bool]) -> None:
         """Compact the metadata and the hints. Then, if `needs_records()`, compact the records, which costs far more."""
         began_s, before = time.monotonic(), self._space.usage()
-        figures = _begun(before)
+        figures = _initial_progress(before)
         show(figures)
         self._refuse_if_ended()
         self._space.flush()
@@ -156,7 +156,7 @@ class Compactor:
             raise StorageError("the node is read-only; `quorate status` shows the reason")
 
 
-def _begun(usage: Usage) -> dict[str, Any]:
+def _initial_progress(usage: Usage) -> dict[str, Any]:
     return {"state": "compacting", "done": 0, "total": 1, "bytes_before": usage.disk_bytes, "bytes": usage.disk_bytes}
 
 

@@ -136,7 +136,7 @@ class LogHandler(logging.Handler):
         return json.dumps(fields)
 
 
-def log_as(configuration: NodeConfiguration, name: str, attached: bool) -> None:
+def configure_node_log(configuration: NodeConfiguration, name: str, attached: bool) -> None:
     """Send the log to stderr under the node's `name`. If `attached`, text lines omit the name: the parent adds it."""
     as_json = configuration.log_format == "json"
     handler = LogHandler(name if as_json or not attached else "", as_json)

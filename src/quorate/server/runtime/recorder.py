@@ -19,7 +19,7 @@ from quorate.node.node import Node
 
 EVENT_CHARACTERS_MAX: Final = 500
 _FAILURES: Final = ("unavailable", "overloaded", "unknown")
-_NOT_EVENTS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
+_UNRECORDED_LOGGERS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
 """Loggers that are left out of the dashboard's history, because their per-request lines would crowd out the rest."""
 
 
@@ -39,7 +39,7 @@ class _Events(logging.Handler):
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.name.startswith(_NOT_EVENTS):
+        if record.name.startswith(_UNRECORDED_LOGGERS):
             return
         try:
             text = record.getMessage()[:EVENT_CHARACTERS_MAX].encode(errors="backslashreplace").decode()

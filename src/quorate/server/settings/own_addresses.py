@@ -27,7 +27,7 @@ CLIENT_PORT = 7401
 PEER_PORT = 7601
 
 
-def settle_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConfiguration:
+def with_derived_addresses(configuration: NodeConfiguration, is_new: bool) -> NodeConfiguration:
     """Return `configuration` with the addresses that follow from this machine's entry in `peers`, or from `join`.
 
     Raises `StartupError` unless exactly one entry is this machine. A node that is not new keeps its last addresses

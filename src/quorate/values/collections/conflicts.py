@@ -23,7 +23,7 @@ from quorate.storage.element_types import CONTEXT_MARKS_MAX
 from quorate.values.collections import reset_trees
 from quorate.values.collections.puts import sums_in, trees_of
 from quorate.values.crdt.sums import observed_resets_for
-from quorate.values.elements.merge import before_each
+from quorate.values.elements.merge import clock_excluding
 from quorate.values.pages import tree
 from quorate.values.pages.layout import can_be_paged, elements_in, paged_in, with_order
 from quorate.values.pages.page_set import PageSet, Rows
@@ -52,7 +52,7 @@ def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> To
     )
 
 
-def told_by_trees(conflict: PagedConflict) -> Told | None:
+def conflict_report_with_trees(conflict: PagedConflict) -> Told | None:
     """If the collection has too many counter shards to list, return a reply with the roots of its trees instead.
     Otherwise return None, and the caller must compute the reply with `telling`."""
     trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
@@ -66,7 +66,7 @@ def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
     `told`. It stores the page trees of their `copies`, to record which increments it resets (`reset_trees`)."""
     own = sent.siblings[0]
     clock = {actor: end_of_block(counter) for actor, counter in told.clock.items()}
-    return Record(clock, [], reset_trees.of_other_copies(copies, own.dot, max(own.time, told.time)))
+    return Record(clock, [], reset_trees.reset_trees_for_copies(copies, own.dot, max(own.time, told.time)))
 
 
 def _may_have_sums(rows: Rows) -> bool:
@@ -84,13 +84,13 @@ def telling(pages: PageSet, conflict: PagedConflict) -> Divided[Told]:
     merged, others, trees = conflict.merged, conflict.others, trees_of(conflict.merged)
     clock, resets = merged.clock, list(others.marks)
     if conflict.keeps_elements:
-        clock = before_each([element for element in merged.elements if not can_be_paged(element.name)], clock)
+        clock = clock_excluding([element for element in merged.elements if not can_be_paged(element.name)], clock)
     wanted = min(len(resets) + sums_in(trees), CONTEXT_MARKS_MAX)
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):
             if conflict.keeps_elements:
-                clock = before_each([element for row in rows for element in elements_in(row)], clock)
+                clock = clock_excluding([element for row in rows for element in elements_in(row)], clock)
             elif len(resets) >= wanted:
                 break
             elif _may_have_sums(rows):

@@ -20,7 +20,7 @@ from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.values.collections.merge import caught_up
 from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.crdt.sums import reset_elements
-from quorate.values.crdt.taken_versions import hands_out, versions_removed
+from quorate.values.crdt.taken_versions import returns_or_moves_data, versions_removed
 from quorate.values.elements.changes import (
     ADD,
     ASSIGN,
@@ -62,13 +62,13 @@ def precomputing(
     if not fanout:
         return
     roots = [] if record is None else layout.roots_of(record.elements)
-    chunks = yield from _divided(incremental.changes, scattered_per_step(fanout), roots)
+    chunks = yield from _divide_changes(incremental.changes, scattered_per_step(fanout), roots)
     base_clock = clock = {} if record is None else record.clock
     outcomes: list[Outcome] = [None] * len(incremental.changes)
     order = LongEdit(pages, None, fanout)
     result: Record | None = None
     incremental.spans = []
-    while chunks is not None and (places := _next_places(chunks, record)):
+    while chunks is not None and (places := _next_change_indexes(chunks, record)):
         changes = tuple([incremental.changes[place] for place in places])
         if pages.upcoming is not None and record is not None:
             roots = layout.roots_of(record.elements)
@@ -117,7 +117,7 @@ def adapts(pages: PageSet, incremental: IncrementalWrite, record: Record | None,
     return True
 
 
-def _next_places(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
+def _next_change_indexes(chunks: Iterator[list[int]], record: Record | None) -> list[int]:
     resets = 0 if record is None else len(reset_elements(record.elements))
     return [place for chunk in islice(chunks, 1 + resets // _RESETS_PER_CHUNK) for place in chunk]
 
@@ -134,7 +134,7 @@ def _written(
     write = RecordWrite(pages, record, changes, incremental.event, rules, fanout)
     outcomes = write.elements.apply(changes)
     result = write.result() if write.elements.changed else None
-    if not rules.linear and hands_out(incremental.changes):
+    if not rules.linear and returns_or_moves_data(incremental.changes):
         incremental.spans += versions_removed(write.elements.event, changes, outcomes)
     return outcomes, result
 
@@ -150,7 +150,7 @@ def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None,
     return Record(record.clock, record.siblings, layout.joined(others, [order.top]))
 
 
-def _divided(
+def _divide_changes(
     changes: tuple[Change, ...], size: int, roots: list[bytes]
 ) -> Generator[list[bytes], None, Iterator[list[int]] | None]:
     """Divide `changes` into chunks of indexes, one for each step. Returns None if their order must be kept.

@@ -96,7 +96,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     head, (left_elements, right_elements), sides = _head_and_sides(pages, left, right, fanout)
     mine, theirs = sides[0].trees, sides[1].trees
     needed = [*sides[0].roots, *sides[1].roots, *layout.roots_of(reset_trees.trees_in(head.elements))]
-    earlier = _if_valid(earlier, sides, fanout)
+    earlier = _reusable_merge(earlier, sides, fanout)
     trees: Trees = {}
     for kind in sorted({*mine, *theirs}):
         # Edit the tree of the side that was written last, which usually needs the fewest changes.
@@ -143,7 +143,7 @@ def _roots(several: Iterable[Trees]) -> list[bytes]:
     return [root for trees in several for top in trees.values() for root in layout.roots_of((top,))]
 
 
-def _if_valid(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
+def _reusable_merge(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: int) -> Merge | None:
     """Return the `earlier` merge, with its sides ordered like `sides`, if the new merge can start from it. Otherwise
     return None.
 
@@ -180,7 +180,7 @@ def _plan(
     """Plan the merge of the collections of type `kind`. Returns the tree to start from, and the changes to apply."""
     for one, rest in ((base, other), (other, base)):
         # If `one` has seen all members of `rest`, and `rest` has seen none of `one`, the result is `one`'s tree.
-        if _knows_all(one, rest, kind) and _knows_none(rest, one, kind):
+        if _has_seen_all_members(one, rest, kind) and _has_seen_no_member(rest, one, kind):
             return one.trees.get(kind), iter(())
     if earlier is not None:
         roots = [(old.root(kind), now.root(kind)) for old, now in zip(earlier.sides, sides, strict=True)]
@@ -202,13 +202,13 @@ def _plan(
     return top, _differences(pages, kind, base, other, fanout)
 
 
-def _knows_all(side: _Side, owner: _Side, kind: bytes) -> bool:
+def _has_seen_all_members(side: _Side, owner: _Side, kind: bytes) -> bool:
     """True if `side` has seen every element in the tree of `owner`."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()
     return all(side.clock.get(actor, 0) >= owner.clock[actor] for actor, _, _ in writers)
 
 
-def _knows_none(side: _Side, owner: _Side, kind: bytes) -> bool:
+def _has_seen_no_member(side: _Side, owner: _Side, kind: bytes) -> bool:
     """True if `side` has certainly seen no element of `owner`'s tree. For a tree that was built in advance
     (`values.pages.adoption`), this checks the single dot that its elements share."""
     writers = paged_in(owner.trees[kind]).writers if kind in owner.trees else ()

@@ -122,11 +122,11 @@ class PartialRecord:
             limit = EXPIRED_FIELDS_MAX if wanted and wanted[0].action == DROP_EXPIRED else 2 * len(wanted)
             wanted += [Change(REMOVE, name) for name in layout.expired_fields(pages, top.value, now_ms, limit)]
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
-            self._cut_plain(records[0], wanted)
+            self._build_simple_excerpt(records[0], wanted)
         else:
             self._cut(records, wanted)
 
-    def _cut_plain(self, record: Record, changes: list[Change]) -> None:
+    def _build_simple_excerpt(self, record: Record, changes: list[Change]) -> None:
         """Build the excerpt in the common case: the record has one tree, no counter resets and nothing expired."""
         head, top = self._elements
         kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
@@ -193,7 +193,7 @@ class PartialRecord:
             found = key_epoch_of(records[0], self._now_ms)
             for top in self._trees.values():
                 if not found.lives and paged_in(top).oldest < found.previous:
-                    names.update(self._piled_up(top, found.previous, names))
+                    names.update(self._expired_member_names(top, found.previous, names))
         return names
 
     def _names_with_resets(self, records: Sequence[Record], actor: Actor, linear: bool) -> set[bytes]:
@@ -211,7 +211,7 @@ class PartialRecord:
                 ]
         return {observed.name for observed in resets}
 
-    def _piled_up(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
+    def _expired_member_names(self, top: Element, before: int, names: set[bytes]) -> list[bytes]:
         """List expired members older than `before`. A write counts them to limit how many pile up during a network
         partition."""
         found: list[bytes] = []
@@ -262,7 +262,7 @@ class PartialRecord:
         pages, known = self._pages, len(self._pages.made)
         resets = self.reset_trees_after(write.event, built_on) if write.changed else self._reset_trees
         partial_record = write.result()
-        if self._is_plain and not resets and (plain := self._whole_if_plain(partial_record)) is not None:
+        if self._is_plain and not resets and (plain := self._full_record_if_simple(partial_record)) is not None:
             refuse_oversized_pages(pages, known)
             return plain
         values = tuple([element for element in partial_record.elements if can_be_paged(element.name)])
@@ -291,7 +291,7 @@ class PartialRecord:
             return Record(partial_record.clock, partial_record.siblings, layout.joined(others, elements))
         return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
 
-    def _whole_if_plain(self, partial_record: Record) -> Record | None:
+    def _full_record_if_simple(self, partial_record: Record) -> Record | None:
         """Rebuild the full record in the common case. Returns None if there are counter resets, or if the collection
         may have become small enough to store inline."""
         top, elements = self._elements[1], partial_record.elements
@@ -385,7 +385,7 @@ class RecordWrite:
             self._adoption = adoption.checked(changes[1], record)
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
-            elif self._adoption.seen is not None and _may_be_prolonged(record, now_ms, rules):
+            elif self._adoption.seen is not None and _may_get_ttl_extension(record, now_ms, rules):
                 raise CallerError(adoption.HAS_CHANGED)  # RENAME then falls back to removing only the members it read.
         self._precomputed: Record | None = None
         incremental = pages.incremental
@@ -428,7 +428,7 @@ class RecordWrite:
         return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, resets))
 
 
-def _may_be_prolonged(record: Record | None, now_ms: int, rules: Rules) -> bool:
+def _may_get_ttl_extension(record: Record | None, now_ms: int, rules: Rules) -> bool:
     """True if a write must keep expired members of a paged record, because a TTL extension may still arrive."""
     since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
     return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)

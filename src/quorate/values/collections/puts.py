@@ -125,7 +125,7 @@ def removed_sums(
     return elements
 
 
-def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
+def load_elements_for_totals(pages: PageSet, record: Record, kept: list[Element], context: Context) -> list[Element]:
     """Load the elements that `values.crdt.sums.lacks_totals` needs. It checks that `context` has the total of every
     counter that has grown since the client's read. Raises `LongSelection`, `PagesMissing`."""
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
@@ -137,7 +137,7 @@ def for_totals(pages: PageSet, record: Record, kept: list[Element], context: Con
     return [element for row in rows for element in elements_in(row)]
 
 
-def for_resets(
+def load_members_with_resets(
     pages: PageSet, record: Record, kept: list[Element], sums: list[Element], more: Sequence[ObservedReset]
 ) -> list[Element]:
     """Load the surviving members (in the trees `kept`) that have a counter reset in `more`. If the put may drop resets

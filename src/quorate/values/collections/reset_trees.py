@@ -117,7 +117,7 @@ def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset:
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
-def of_other_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
+def reset_trees_for_copies(copies: Iterable[Record], dot: Dot, time: int) -> Elements:
     """Build reset trees for the put `dot`, so that it also resets the counters in other nodes' `copies` of the
     record."""
     found: dict[bytes, Element] = {}
@@ -242,7 +242,11 @@ def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: 
     for element in trees:
         tree, kind = _tree_in(element), _kind(element)
         seen = dict(tree.seen)
-        names = [name for name, elements in members.items() if name[:1] == kind and _continues(elements, seen, known)]
+        names = [
+            name
+            for name, elements in members.items()
+            if name[:1] == kind and _has_unseen_increments(elements, seen, known)
+        ]
         for name, earlier in layout.named(pages, _top(element), names).items():
             elements = result.get(name, members[name])
             for one in earlier:
@@ -267,7 +271,7 @@ def first_removed(trees: Elements, kind: bytes) -> bytes:
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
-def _continues(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
+def _has_unseen_increments(elements: Elements, seen: VersionVector, known: VersionVector) -> bool:
     """True if `elements` include a counter shard that already existed at the clock `seen`, and was incremented after
     the clock `known`."""
     for element in elements:

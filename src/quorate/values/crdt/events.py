@@ -31,7 +31,7 @@ from quorate.values.crdt.sums import (
     reset_elements,
     resets_after,
 )
-from quorate.values.elements.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names
+from quorate.values.elements.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_data_elements
 from quorate.values.elements.merge import place_of
 from quorate.values.expiry.kept_expiry import KeptExpiry
 from quorate.values.expiry.key_epochs import (
@@ -52,7 +52,7 @@ from quorate.values.expiry.late_extensions import (
 )
 from quorate.values.expiry.strings import with_bucket_expiry, with_own_expiry
 from quorate.values.versions.algebra import update
-from quorate.values.versions.attempts import as_listed, latest_of, unfinished_puts, with_needed_retries
+from quorate.values.versions.attempts import as_operation_hashes, latest_of, unfinished_puts, with_needed_retries
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import is_loser, without_losers
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
@@ -212,13 +212,13 @@ class ElementEvent:
         if string is not None:
             siblings = self._siblings_with(string)
         elif spared:
-            siblings = self._with_taken_names(spared) if self.names_taken() else spared
+            siblings = self._with_taken_put_ids(spared) if self.must_list_taken_puts() else spared
         elif not lives and not expired:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
             siblings = [] if self.cleared else self._siblings(keeps_from if elements or expired else self.time)
-            if self.names_taken() or (elements and self._clears_names()):
-                siblings = self._with_taken_names(siblings)
+            if self.must_list_taken_puts() or (elements and self._clears_replaced_put_ids()):
+                siblings = self._with_taken_put_ids(siblings)
         values = tuple(sorted(elements + expired, key=place_of)) if expired else elements
         boundaries = self._boundaries_after(keeps_from) if found.expired else []
         if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
@@ -274,26 +274,26 @@ class ElementEvent:
     def _new_sibling(self, value: bytes, content_type: str, kind: int, expiry_ms: int) -> Sibling:
         record = Record(self._record.clock, self._record.siblings)
         seen = context_of(record)
-        if self.names_taken():
-            seen = replace(seen, ended=(*seen.ended, *as_listed(self.taken)))
+        if self.must_list_taken_puts():
+            seen = replace(seen, ended=(*seen.ended, *as_operation_hashes(self.taken)))
         new = update(record, seen, self.actor, self.time, value, content_type, kind, expiry_ms, 0).siblings[0]
         return with_needed_retries(new, self.now_ms, self.rules)
 
-    def _with_taken_names(self, siblings: list[Sibling]) -> list[Sibling]:
+    def _with_taken_put_ids(self, siblings: list[Sibling]) -> list[Sibling]:
         """Return `siblings`, with the ids in `taken` added to their `ended` lists. If no sibling holds a value, return
         a new tombstone with those ids instead. A tombstone is never added beside a value, because it could win over
         it."""
         shown = without_losers(siblings)
         if all(one.kind == TOMBSTONE for one in shown):
             return [self._new_sibling(b"", "", TOMBSTONE, 0)]
-        names = as_listed(self.taken)
+        names = as_operation_hashes(self.taken)
         return [replace(one, ended=latest_of((*one.ended, *names))) if one in shown else one for one in siblings]
 
-    def names_taken(self) -> bool:
+    def must_list_taken_puts(self) -> bool:
         """True if the new record must list the ids in `taken`, so that late retries of those puts are ignored."""
         return bool(self.taken) and self.merges
 
-    def _clears_names(self) -> bool:
+    def _clears_replaced_put_ids(self) -> bool:
         """True if the event removes siblings that list the ids of replaced puts (`ended`). A new sibling must inherit
         those ids, or late retries of the puts would reappear."""
         return self.cleared and self.merges and any(one.ended for one in self._record.siblings)
@@ -405,7 +405,7 @@ class ElementEvent:
         operations = [one.operation for one in found.siblings if one.operation]
         # Keep expired strings only if epochs separate them from the live values. Otherwise they would share the live
         # TTL, and reappear.
-        in_epochs = not found.lives or has_names(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
+        in_epochs = not found.lives or has_data_elements(record.elements) and has_key_epochs(record.elements)  # noqa: RUF021
         siblings = []
         standing = without_losers(record.siblings)
         for one in standing:
@@ -434,7 +434,7 @@ class ElementEvent:
         element, so that its TTL also applies to concurrent writes."""
         kept: list[Element] = []
         ended: Element | None = None
-        if not self.cleared and has_names(self._record.elements):
+        if not self.cleared and has_data_elements(self._record.elements):
             for element in expiry_elements(self._record.elements):
                 if element.name != EXPIRY:
                     continue

@@ -41,7 +41,7 @@ from quorate.values.elements.elements import (
     elements_of,
     elements_of_type,
     expiry_elements,
-    has_names,
+    has_data_elements,
     value_elements,
 )
 from quorate.values.elements.merge import differences, place_of
@@ -75,7 +75,7 @@ def last_writer(record: Record | None, since: int) -> int:
     """The number of the node that last changed the elements of `record`, or 0 if none has after the HLC time
     `since`."""
     member = 0
-    if record is not None and has_names(record.elements):
+    if record is not None and has_data_elements(record.elements):
         for element in record.elements:
             if element.name:
                 break
@@ -169,7 +169,7 @@ class FirstEvent:
                 again = tuple([one for one in changes if one.name not in overtaken])
                 if replaces and again and replies_of(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
-            elif not self._was_wrong(changes[0], reply, informed):
+            elif not self._should_have_been_refused(changes[0], reply, informed):
                 replies[place] = first
             else:
                 replies[place] = None
@@ -248,7 +248,7 @@ class FirstEvent:
         names = [change.name for changes in requests for change in changes]
         return any(not covers(known, *element.dot) for name in names for element in elements_of(before.elements, name))
 
-    def _was_wrong(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
+    def _should_have_been_refused(self, change: Change, error: CallerError | None, informed: ElementWrite) -> bool:
         """True if `change`, which is already stored, should have been refused.
 
         `error` came from applying it again after the missed writes. A type error counts only if the key had no elements

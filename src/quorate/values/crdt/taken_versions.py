@@ -26,7 +26,7 @@ from quorate.values.versions.attempts import name_of_put
 from quorate.values.versions.contexts import with_shown
 
 
-def hands_out(changes: Sequence[Change]) -> bool:
+def returns_or_moves_data(changes: Sequence[Change]) -> bool:
     """True if these changes return, edit or move data that a concurrent pop or GETDEL could also return."""
     first = changes[0]
     if first.action in (REMOVE, REMOVE_SEEN):
@@ -72,7 +72,7 @@ class TakeTracker:
         for each request that was not refused."""
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
-        if not hands_out(changes):
+        if not returns_or_moves_data(changes):
             return Take(()), adopts(changes) and not changes[1].name
         if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
             return self._moved_string_versions(seen.decode(first.value))

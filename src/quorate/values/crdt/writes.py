@@ -315,7 +315,7 @@ class ElementWrite:
         elements = self._versions_of(name)
         if change.conditions:
             if (time := continued_time(change)) >= 0:
-                return self._continue(time)
+                return self._require_same_collection(time)
             if not self._meets_conditions(change, elements):
                 return None
         if name == read.EXPIRY and action == ASSIGN:
@@ -427,7 +427,7 @@ class ElementWrite:
         self._set_expiry(change.value)
         return found
 
-    def _continue(self, time: int) -> Outcome:
+    def _require_same_collection(self, time: int) -> Outcome:
         """Check that the collection created at the HLC `time` still exists. Raises `CallerError` if it does not."""
         since = self.event.since
         if not self._visible_type or since > time or is_replaced_after(self._record, time):
@@ -441,7 +441,7 @@ class ElementWrite:
             self._refuse_unread(change, elements)
             return False  # The check has passed. It is encoded as a `REMOVE`, so return False to skip the removal.
         if conditions & IF_KEY_PRESENT:
-            return bool(self._siblings) or read.has_names(self._current_elements())
+            return bool(self._siblings) or read.has_data_elements(self._current_elements())
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
             return False
         if elements and conditions & IF_SCORE_WITHIN:
@@ -662,7 +662,7 @@ class ElementWrite:
         self._written[name] = kept if self._without_reset_sums(kept) else []
         self._visible_type = None
         self.changed = True
-        is_empty = name == read.COUNTER and not self._siblings and not read.has_names(self._current_elements())
+        is_empty = name == read.COUNTER and not self._siblings and not read.has_data_elements(self._current_elements())
         if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
             self._clear()  # No expired value has to stay, so the key is deleted.
         return 1
@@ -673,7 +673,7 @@ class ElementWrite:
         # Record nothing if the key holds only expired values, because another node may yet extend their TTL.
         if event.found.lives or not holds_values(self._record):
             event.taken += puts
-            self.changed |= bool(puts) and event.names_taken()
+            self.changed |= bool(puts) and event.must_list_taken_puts()
 
     def _resets_of_grown_shards(self, name: bytes, elements: list[Element], context: Context) -> list[ObservedReset]:
         """Build resets for the counter shards among `elements` that have grown since `context` was read. They remove

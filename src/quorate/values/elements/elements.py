@@ -60,7 +60,7 @@ TYPE_NAMES: Final = {
     SORTED_SET: "zset",
 }
 """The reply of Redis's TYPE command for each type."""
-_CALLED: Final = {
+_TYPE_NAMES: Final = {
     COUNTER: "a plain value",
     HASH: "a hash",
     HYPERLOGLOG: "a HyperLogLog",
@@ -223,7 +223,7 @@ def value_elements(elements: Elements) -> Elements:
     return elements[_values_begin(elements) :]
 
 
-def has_names(elements: Elements) -> bool:
+def has_data_elements(elements: Elements) -> bool:
     """True if any of `elements` holds users' data."""
     return bool(elements) and elements[-1].name > EXPIRY
 
@@ -238,7 +238,7 @@ def _values_begin(elements: Elements) -> int:
 
 def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
     """The type that readers see in these live siblings and elements: `COUNTER` for a string, empty for no value."""
-    if not siblings and has_names(elements):
+    if not siblings and has_data_elements(elements):
         kind = elements[-1].name[:1]
         if elements[_values_begin(elements)].name[:1] == kind:
             return kind
@@ -255,8 +255,8 @@ def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
 
 def wrong_type(held: bytes, wanted: bytes) -> str:
     """The error message for a command that expects the type `wanted` of a key that holds the type `held`."""
-    found = _CALLED[held]
-    return f"the key holds {found}, not {_CALLED[wanted]}; use it as {found}, use another key, or delete it first"
+    found = _TYPE_NAMES[held]
+    return f"the key holds {found}, not {_TYPE_NAMES[wanted]}; use it as {found}, use another key, or delete it first"
 
 
 def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:

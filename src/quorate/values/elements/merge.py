@@ -16,7 +16,7 @@ from quorate.dynamo.versions.record_types import Actor, Record, Sibling, Version
 from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
 from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree
 from quorate.values.elements.elements import OBSERVED_RESET
-from quorate.values.elements.shard_resets import joined_twins
+from quorate.values.elements.shard_resets import merge_shard_copies
 
 _BLOCK_ELEMENTS: Final = 256
 """The most elements that `differences` compares as one block. It must be a power of 4."""
@@ -38,7 +38,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
     for element in only_mine:
         twin = only_theirs.pop(place_of(element), None)
         if twin is not None:
-            both = joined_twins(element, twin) or _rewritten_expiry(element, twin)
+            both = merge_shard_copies(element, twin) or _rewritten_expiry(element, twin)
             if both is None:
                 # Two values share a dot, which happens only after a restore from an old copy. Choose by content, so
                 # that all replicas agree.
@@ -115,7 +115,7 @@ def unseen_elements(elements: Elements, seen: VersionVector) -> Elements:
     )
 
 
-def before_each(elements: Sequence[Element | Sibling], clock: VersionVector) -> VersionVector:
+def clock_excluding(elements: Sequence[Element | Sibling], clock: VersionVector) -> VersionVector:
     """Lower `clock` so that it covers none of the writes that created `elements`, and return the result."""
     lowered = dict(clock)
     for element in elements:

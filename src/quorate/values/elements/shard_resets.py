@@ -44,7 +44,7 @@ def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Elem
     return replace(element, value=_reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
 
 
-def joined_twins(one: Element, other: Element) -> Element | None:
+def merge_shard_copies(one: Element, other: Element) -> Element | None:
     """Merge two copies of a shard with the same name and dot. Returns None if they differ in more than their resets."""
     left, right = as_resettable(one.value), as_resettable(other.value)
     if left is None or right is None or (one.time, left.run, left.total) != (other.time, right.run, right.total):

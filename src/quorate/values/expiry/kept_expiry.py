@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, EXPIRY_CHANGED, TOMBSTONE, Record, Sibling
-from quorate.values.elements.elements import has_names
+from quorate.values.elements.elements import has_data_elements
 from quorate.values.expiry.key_epochs import KeyEpoch, key_epoch_of
 from quorate.values.expiry.strings import as_blind, kind_of
 from quorate.values.versions.expiry_origins import Origin, Stamp, next_change, origin_of, stamp_to_write, versions_in
@@ -60,4 +60,4 @@ def _string_to_follow(record: Record, found: KeyEpoch) -> Sibling | None:
 def _origin_of_elements(record: Record, found: KeyEpoch) -> Origin:
     if found.lives:
         return 0, found.since
-    return (0, found.previous) if has_names(record.elements) else ()
+    return (0, found.previous) if has_data_elements(record.elements) else ()

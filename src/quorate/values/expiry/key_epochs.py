@@ -26,7 +26,7 @@ from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.storage.element_types import Element, Elements, Expiry
-from quorate.values.elements.elements import EXPIRY, LATEST, expiry_elements, has_names, value_elements
+from quorate.values.elements.elements import EXPIRY, LATEST, expiry_elements, has_data_elements, value_elements
 from quorate.values.elements.shard_resets import without_expired
 from quorate.values.expiry.fields import without_expired_fields
 from quorate.values.expiry.old_elements import counts_on_permanent_string, shared_expiry
@@ -99,7 +99,7 @@ def is_boundary(element: Element) -> bool:
 
 
 def holds_values(record: Record) -> bool:
-    return has_names(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
+    return has_data_elements(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
 def lives(record: Record, now_ms: int) -> bool:
@@ -121,7 +121,7 @@ def is_replaced_after(record: Record, time: int) -> bool:
 def key_epoch_of(record: Record, now_ms: int) -> KeyEpoch:
     """What readers of `record` see at the Unix time `now_ms`."""
     elements = record.elements
-    if not has_names(elements):
+    if not has_data_elements(elements):
         return KeyEpoch(live_siblings(record, now_ms), ())
     heads = expiry_elements(elements)
     for element in heads:

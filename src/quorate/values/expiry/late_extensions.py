@@ -19,7 +19,7 @@ from quorate.base.limits import EXPIRED_SKETCHES_MAX, EXPIRED_STRINGS_BYTES_MAX,
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.storage.element_types import Element, Elements
-from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, elements_of_type, has_names
+from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, elements_of_type, has_data_elements
 from quorate.values.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
 
 BOUNDARIES_MAX: Final = 16
@@ -69,7 +69,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
             held_until = times[bisect_left(times, one.expiry_ms << LOGICAL_BITS, hi=len(times) - 1)]
             # If the key also holds a counter or collection, writes to that may have renewed the key's TTL without
             # updating this string. Then assume that the string lived until the next sibling was written.
-            ended_ms = held_until >> LOGICAL_BITS if has_names(record.elements) else one.expiry_ms
+            ended_ms = held_until >> LOGICAL_BITS if has_data_elements(record.elements) else one.expiry_ms
             is_recent = rules.has_other_regions and now_ms < ended_ms + SUPERSEDED_KEPT_MS
             if is_recent or _overlaps(one.time, held_until, periods):
                 found.append(one)
@@ -78,7 +78,11 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
 
 def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
     """The expired strings that a write must keep as siblings, because another replica may have extended their TTL."""
-    if rules.last_write_wins or not (rules.apart_since_ms or rules.has_other_regions) or has_names(record.elements):
+    if (
+        rules.last_write_wins
+        or not (rules.apart_since_ms or rules.has_other_regions)
+        or has_data_elements(record.elements)
+    ):
         return []
     if not any(_has_expired(one, now_ms) for one in record.siblings):
         return []

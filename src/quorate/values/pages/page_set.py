@@ -113,7 +113,7 @@ def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> 
         elif splice.begin <= _NEAR_ROWS:
             at = head_end + len(_encoded_rows(rows[: splice.begin]))
         else:
-            at = _only_place(encoded, old or _encode(rows[splice.begin]))
+            at = _unique_offset(encoded, old or _encode(rows[splice.begin]))
         if at < 0:
             return None
         edits.append((at, at + len(old), _encoded_rows(splice.new)))
@@ -128,7 +128,7 @@ def _encoded_rows(rows: Rows) -> bytes:
     return _encode(rows)[len(_array_header(len(rows))) :]
 
 
-def _only_place(encoded: bytes, part: bytes) -> int:
+def _unique_offset(encoded: bytes, part: bytes) -> int:
     """Return the offset of `part` if it occurs exactly once, else -1. It can occur twice if data looks like a row."""
     at = encoded.rfind(part)  # On rows that resemble each other, `rfind` is several times faster than `find`.
     return -1 if at < 0 or encoded.rfind(part, 0, at + len(part) - 1) >= 0 else at

@@ -61,7 +61,9 @@ class Selection(NamedTuple):
         """The selected elements of `row`. `seen` is `self.seen` as a dict."""
         elements = elements_in(row) if row is not None and self.may_be_below(row) else ()
         if self.seen is not None:
-            return tuple([element for element in elements if self._has_beside(element, seen.get(element.actor, 0))])
+            return tuple(
+                [element for element in elements if self._matches_version_filter(element, seen.get(element.actor, 0))]
+            )
         if not self.sums_beside:
             return self.of(elements)
         return elements if any(map(self._is_foreign_sum, elements)) else ()
@@ -69,7 +71,7 @@ class Selection(NamedTuple):
     def _is_foreign_sum(self, element: Element) -> bool:
         return element.actor != self.sums_beside and amount_in(element.value) is not None
 
-    def _has_beside(self, element: Element, counter: int) -> bool:
+    def _matches_version_filter(self, element: Element, counter: int) -> bool:
         """True if a selection with `seen` includes `element`. `counter` is the entry of its actor in `seen`."""
         known = end_of_block(counter)
         if element.counter <= known and element.time >= self.unread_before:

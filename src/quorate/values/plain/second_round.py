@@ -41,8 +41,8 @@ from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.storage.element_types import CONTEXT_MARKS_MAX
 from quorate.values.crdt.sums import observed_resets_for, observed_resets_in
-from quorate.values.elements.elements import has_names, latest_time
-from quorate.values.elements.merge import before_each
+from quorate.values.elements.elements import has_data_elements, latest_time
+from quorate.values.elements.merge import clock_excluding
 from quorate.values.versions.attempts import has_operation, latest_of, lists_as_ended
 from quorate.values.versions.contexts import context_of
 
@@ -56,7 +56,7 @@ def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elem
     others = [sibling for sibling in record.siblings if sibling.dot != own.dot]
     if not others and own in record.siblings and elements_follow:
         return None
-    has_elements = has_names(record.elements)
+    has_elements = has_data_elements(record.elements)
     is_replaced = len(others) == len(record.siblings) and not last_write_wins
     if not (others or has_elements) or (is_replaced and (elements_follow or not has_elements)):
         return None
@@ -94,14 +94,14 @@ def conflict_report(
     if len(own.siblings) != 1:
         return None
     if flags & FLAG_KEEPS_ELEMENTS:
-        merged = Record(before_each(merged.elements, merged.clock), merged.siblings)
+        merged = Record(clock_excluding(merged.elements, merged.clock), merged.siblings)
     put = own.siblings[0]
     is_overtaken = covers(held.clock, *put.dot)
     elements_follow = is_overtaken and known_before is not None and descends(own.clock, known_before)
     others = context_to_replace(put, merged, last_write_wins, elements_follow)
     if others is None:
         return None
-    if has_names(merged.elements) and _may_be_built_on(put, held, last_write_wins):
+    if has_data_elements(merged.elements) and _may_be_built_on(put, held, last_write_wins):
         # Report the put's own operation id (even 0) as ended, so that its coordinator skips the second round.
         others = replace(others, ended=latest_of((*others.ended, put.operation)))
     return others, b""

@@ -20,7 +20,14 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Context, Dot, Record, Sibling, VersionVector
 from quorate.storage.element_types import Element, Elements, Expiry
 from quorate.values.crdt.sums import context_resets_in, totals_in
-from quorate.values.elements.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_names, value_elements
+from quorate.values.elements.elements import (
+    EXPIRY,
+    LATEST,
+    elements_of,
+    expiry_elements,
+    has_data_elements,
+    value_elements,
+)
 from quorate.values.elements.merge import place_of
 from quorate.values.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
 from quorate.values.expiry.late_extensions import (
@@ -38,7 +45,7 @@ from quorate.values.versions.write_rules import Rules
 
 def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
     """Adjust the `context` of a read of `record`, so that a put with it does not replace the expired values."""
-    if not has_names(record.elements):
+    if not has_data_elements(record.elements):
         unread = expired_strings_to_keep(record, now_ms, rules)
         if not unread:
             return context
@@ -148,7 +155,7 @@ def with_unread(
         # ones, that TTL would apply to the new value.
         others = (
             new.elements
-            if has_names(new.elements)
+            if has_data_elements(new.elements)
             else [element for element in new.elements if not _begins_from(element, since)]
         )
         elements = tuple(sorted((Element(LATEST, *dot, since, boundary_at(since)), *elements, *others), key=place_of))

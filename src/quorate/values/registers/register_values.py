@@ -39,7 +39,7 @@ from quorate.values.elements.changes import (
     Change,
     is_long,
 )
-from quorate.values.elements.elements import EXPIRY, has_names
+from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.key_epochs import has_expired
 from quorate.values.expiry.strings import kind_of, resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
@@ -157,7 +157,7 @@ class RegisterValue:
     def advance_unless_changed(self, before: Record | None) -> None:
         """Give a collection a new version if a transaction's write has left it unchanged. WATCH must notice the write,
         even if its commands have undone each other."""
-        if before is not None and self.record is before and has_names(before.elements):
+        if before is not None and self.record is before and has_data_elements(before.elements):
             self.advance()
 
     def senders(self, members: Container[int]) -> tuple[Sender, ...]:
@@ -329,7 +329,7 @@ class RegisterValue:
         assert isinstance(expiry_ms, int)
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
-        if has_names(record.elements):
+        if has_data_elements(record.elements):
             self._write_elements((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]

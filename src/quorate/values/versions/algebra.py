@@ -35,8 +35,8 @@ from quorate.values.versions.attempts import (
     expiry_rank,
     is_derived,
     is_later_attempt,
+    is_operation_hash,
     latest_of,
-    names_operation,
     representatives,
 )
 from quorate.values.versions.expiry_origins import with_latest_expiries
@@ -54,7 +54,7 @@ def sync(left: Record, right: Record) -> Record:
 
 
 def _sync_siblings(left: Record, right: Record) -> Record:
-    merged = plain.sync(left, right, _one_of)
+    merged = plain.sync(left, right, _choose_copy)
     if not _any_origin(merged.siblings) or (left.clock == right.clock and left.siblings == right.siblings):
         return merged
     siblings = with_latest_expiries(merged.siblings, left, right)
@@ -81,14 +81,14 @@ def _any_origin(siblings: list[Sibling]) -> bool:
     return False
 
 
-def _one_of(sibling: Sibling, twin: Sibling) -> Sibling:
+def _choose_copy(sibling: Sibling, twin: Sibling) -> Sibling:
     """Choose between two copies of one write. The copy with the later TTL change wins, then the one that expires later.
 
     If either copy is flagged as having lost under last-write-wins (`losers`), so is the result. The other fields only
     break ties, so that all replicas agree.
     """
     if is_loser(sibling) != is_loser(twin):
-        return _one_of(as_loser(sibling), as_loser(twin))
+        return _choose_copy(as_loser(sibling), as_loser(twin))
     return max(sibling, twin, key=_content)
 
 
@@ -165,7 +165,7 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
             sibling for sibling, representative in zip(siblings, chosen, strict=True) if representative is sibling
         ]
         siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
-        _end_together(siblings)
+        _cap_ttls_of_older_writes(siblings)
         if now_ms and _any_origin(siblings):
             siblings = _without_kept_expired(siblings)
     return [sibling for sibling in siblings if is_live(sibling, now_ms)]
@@ -185,7 +185,7 @@ def _without_kept_expired(siblings: list[Sibling]) -> list[Sibling]:
     return left
 
 
-def _end_together(siblings: list[Sibling]) -> None:
+def _cap_ttls_of_older_writes(siblings: list[Sibling]) -> None:
     """Shorten the TTL of each *blind* write (one without a context), so that it does not outlive later blind writes.
 
     A blind write was meant to replace the older value, so that value must not reappear when the write expires. Writers
@@ -262,7 +262,7 @@ def _needed_losers(siblings: list[Sibling], winners: list[Sibling], with_names: 
         if one.time >= skewed_from and one.operation not in operations and one.operation not in listed:
             unknown.append(one.operation)
         may_win = is_in_doubt and may_have_dropped(one.ended) and one.operation != winners[-1].operation
-        may_end_a_retry = with_names and any(map(names_operation, unknown))
+        may_end_a_retry = with_names and any(map(is_operation_hash, unknown))
         if may_win or may_end_a_retry or not all(map(is_derived, unknown)):
             needed.append(as_loser(one))
             listed.update(one.ended)

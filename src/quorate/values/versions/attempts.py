@@ -82,7 +82,7 @@ def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
     if len(once) <= ENDED_MAX:
         return once
     derived = [one for one in once if is_derived(one)]
-    spared = [one for one in derived if names_operation(one)][-READ_OPERATIONS_MIN:]
+    spared = [one for one in derived if is_operation_hash(one)][-READ_OPERATIONS_MIN:]
     dropped = [one for one in derived if one not in spared][: len(once) - ENDED_MAX]
     gone = {*dropped, *spared}
     kept = {*[one for one in once if one not in gone][-ENDED_MAX:], *spared}
@@ -108,7 +108,7 @@ def name_of_operation(operation: int) -> int:
     return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
 
 
-def as_listed(names: list[int]) -> list[int]:
+def as_operation_hashes(names: list[int]) -> list[int]:
     """Convert the dot hashes among `names` into operation hashes (`name_of_operation`), because even a full `ended`
     list keeps a few entries of that form."""
     return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
@@ -149,7 +149,7 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
                 names.append(name_of_dot(actor, counter))
     if lacks_one:
         names += map(name_of_operation, seen.operations)
-    return replace(seen, ended=latest_of((*seen.ended, *as_listed(names)))) if names else seen
+    return replace(seen, ended=latest_of((*seen.ended, *as_operation_hashes(names)))) if names else seen
 
 
 def _is_recent(time: int, now_ms: int) -> bool:
@@ -167,7 +167,7 @@ def is_later_attempt(sibling: Sibling) -> bool:
     return operation != 0 and (sibling.counter % BLOCK != 1 or operation in sibling.ended or is_derived(operation))
 
 
-def names_operation(name: int) -> bool:
+def is_operation_hash(name: int) -> bool:
     return name >> _NAME_BITS == _OPERATION_PREFIX
 
 

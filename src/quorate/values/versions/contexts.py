@@ -26,7 +26,7 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.dynamo.versions.version_vectors import BLOCK, covers, end_of_block, join
 from quorate.values.elements.elements import latest_time
-from quorate.values.elements.merge import before_each, unseen_elements
+from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.versions.attempts import (
     latest_of,
     name_of_operation,
@@ -142,7 +142,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
         elif clock.get(sibling.actor, 0) > before:
             clock[sibling.actor] = before
     if record.elements:
-        clock = before_each(unseen_elements(record.elements, seen), clock)
+        clock = clock_excluding(unseen_elements(record.elements, seen), clock)
     return with_shown(Context(clock, context_of(record).time, key_hash, _ended_by(shown)), shown)
 
 

@@ -61,7 +61,7 @@ class ReplyChecker:
 
     def on_reply(self, reply: Reply, newest_request: int) -> None:
         """Check a client's reply against all earlier replies. Raises `Violation`."""
-        _check_whole(reply.request, reply.values)
+        _check_atomic_and_applied_once(reply.request, reply.values)
         binds = self._constrains_later_replies(reply)
         for earlier in self._answered_requests:
             for key in reply.values.keys() & earlier.reply.values.keys():
@@ -79,7 +79,7 @@ class ReplyChecker:
         return reply.request.synced or (any(kept) and not any(given_up))
 
 
-def _check_whole(request: Request, values: Values) -> None:
+def _check_atomic_and_applied_once(request: Request, values: Values) -> None:
     for key, value in values.items():
         if len(set(_numbers(value))) < len(value):
             raise Violation(f"repeated write: key {key} has {_numbers(value)}")

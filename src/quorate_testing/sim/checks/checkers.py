@@ -28,7 +28,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Dot, Record, Sibling, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, join
 from quorate.values.versions.algebra import live_siblings
-from quorate.values.versions.attempts import names_operation
+from quorate.values.versions.attempts import is_operation_hash
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import (
     FAILED,
@@ -45,7 +45,7 @@ from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.observers.tombstones import CollectedTombstones
 
 EMPTY_RECORD = Record({}, [])
-_NAMED_FOR_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
+_OPERATION_ID_AGE_MAX_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 """A write records the operation id of a value that it replaces only if the value is younger than this."""
 
 
@@ -91,7 +91,7 @@ def check_no_loss(
     standing = {sibling.dot for sibling in final.siblings}
     replaced: VersionVector = {}
     for write in writes:
-        if write.outcome != FAILED and _may_have_acted(write, final, observer):
+        if write.outcome != FAILED and _may_have_taken_effect(write, final, observer):
             for context in contexts_of(write, observer):
                 replaced = join(replaced, context)
     for write in writes:
@@ -127,7 +127,7 @@ def check_no_loss(
     return violations
 
 
-def _may_have_acted(write: WriteEntry, final: Record, observer: Observer) -> bool:
+def _may_have_taken_effect(write: WriteEntry, final: Record, observer: Observer) -> bool:
     """True if `write` may have affected the final record: the final clock covers one of its dots, or it has none."""
     dots = observer.dots_of(write)
     return not dots or any(covers(final.clock, dot) for dot in dots)
@@ -302,8 +302,8 @@ def check_no_retry_in_final_record(writes: Sequence[WriteEntry], final: Record) 
 
 def _must_record_operation_id(put: Sibling, seen: Sibling) -> bool:
     """True if `put` must record the operation id of `seen`: `seen` was recent, and `put` has room for the id."""
-    has_room = len(put.ended) < ENDED_MAX or sum(map(names_operation, put.ended)) < READ_OPERATIONS_MIN
-    return seen.operation != 0 and has_room and put.time - seen.time < _NAMED_FOR_MS << LOGICAL_BITS
+    has_room = len(put.ended) < ENDED_MAX or sum(map(is_operation_hash, put.ended)) < READ_OPERATIONS_MIN
+    return seen.operation != 0 and has_room and put.time - seen.time < _OPERATION_ID_AGE_MAX_MS << LOGICAL_BITS
 
 
 def check_quorum_reads(

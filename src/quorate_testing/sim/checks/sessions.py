@@ -95,7 +95,7 @@ class _LossTimes:
         return self._of_key.get(key, self._times_us)
 
 
-def _last_us(losses_us: list[int], until_us: int) -> int:
+def _latest_loss_us(losses_us: list[int], until_us: int) -> int:
     """Return the latest of the sorted `losses_us` that is not after `until_us`, or -1 if there is none."""
     index = bisect_right(losses_us, until_us) if losses_us else 0
     return losses_us[index - 1] if index else -1
@@ -203,7 +203,7 @@ class _QuorumGuarantees:
         for time_us, kind, index in course:
             read = self._history.reads[index] if kind == _READ else None
             until_us = time_us if read is None else read.completed_us
-            loss_us = _last_us(losses_us, until_us)
+            loss_us = _latest_loss_us(losses_us, until_us)
             if loss_us > own_loss_us:
                 own, own_loss_us = {}, loss_us
             if read is None:
@@ -212,12 +212,12 @@ class _QuorumGuarantees:
                     floor = own.setdefault(w, {})
                     floor[actor] = max(floor.get(actor, 0), counter)
                 continue
-            self._check_own(read, own)
-            self._check_acked(read, seen, loss_us)
+            self._check_read_your_writes(read, own)
+            self._check_monotonic_reads(read, seen, loss_us)
             _join_into(seen, read.clock)
             if self._quorums_change:
                 continue
-            loss_us = _last_us(any_losses_us, until_us)
+            loss_us = _latest_loss_us(any_losses_us, until_us)
             if loss_us > sure_loss_us:
                 sure, sure_loss_us = {}, loss_us
             if sure and read.r >= self._n:
@@ -225,7 +225,7 @@ class _QuorumGuarantees:
             if loss_us < read.invoked_us:
                 _join_into(sure, read.clock)
 
-    def _check_own(self, read: ReadEntry, own: Mapping[int, VersionVector]) -> None:
+    def _check_read_your_writes(self, read: ReadEntry, own: Mapping[int, VersionVector]) -> None:
         for w, floor in own.items():
             if read.r + w <= self._n:
                 continue
@@ -235,7 +235,7 @@ class _QuorumGuarantees:
                 text = f"its session wrote {missed} before, acknowledged with w={w}"
                 self._report(READ_YOUR_WRITES, read, text)
 
-    def _check_acked(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
+    def _check_monotonic_reads(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
         """Check that `read` covers the acknowledged writes that the session has already seen."""
         acked = self._acked_dots.get((read.storage_key, max(self._quorum_min, self._n - read.r + 1)))
         if acked is None or not seen:

@@ -51,7 +51,7 @@ class ReplacingWrites:
                 done_us.append(earliest_us)
             self._lists.append(([begun_us for begun_us, _ in chosen], done_us[::-1]))
 
-    def first_done_us(self, after_us: int, w_min: int) -> float:
+    def earliest_acknowledgement_us(self, after_us: int, w_min: int) -> float:
         """Return the earliest acknowledgement among the writes with at least this W that began after `after_us`."""
         begun_us, done_us = self._lists[w_min - 1]
         index = bisect_right(begun_us, after_us)
@@ -123,7 +123,7 @@ class _WriteOrderCheck:
         w_min = max(1, self._n - min(write.w, r) + 1)
         if w_min > self._n:
             return
-        done_us = self.successors[key].first_done_us(ended_us, w_min)
+        done_us = self.successors[key].earliest_acknowledgement_us(ended_us, w_min)
         # All disks are back at the end of a run. Before that, a lost write may be on a disk that is offline.
         if done_us >= at_us or self._lost_between(key, write.invoked_us, done_us if at_us == AT_THE_END_US else at_us):
             return

@@ -150,7 +150,7 @@ class Cluster:
         self.layout = layout or Layout()
         numbers = list(range(1, nodes + 1))
         founding_ring = make_ring(nodes, defaults.n, self.layout)
-        metadata = ClusterMetadata(staged(founding_ring), table or table_with(defaults))
+        metadata = ClusterMetadata(staged(founding_ring), table or bucket_table_with_defaults(defaults))
         self._choose_level(level, may_upgrade)
         self.founding = to_value(metadata.at_level(self.level), 0)
         self.rings = Rings(self.founding, lambda: loop.now_us)
@@ -369,7 +369,7 @@ class Cluster:
             machine.damaged[stored_key] = (self.loop.now_us, machine.disk.values[Space.DATA][stored_key])
             machine.votes_lost = True
 
-    def still_damaged(self, stored_key: bytes) -> int:
+    def count_damaged_copies(self, stored_key: bytes) -> int:
         """Return the number of machines that still hold a corrupted copy of this record.
 
         Their nodes may not have noticed the damage, and may acknowledge writes based on a cached copy.
@@ -542,7 +542,7 @@ def counters_of(node: Node) -> dict[str, int]:
     return node.ports.counters
 
 
-def table_with(defaults: BucketProperties) -> BucketTable:
+def bucket_table_with_defaults(defaults: BucketProperties) -> BucketTable:
     """Return a table whose defaults are explicitly set to `defaults`."""
     settings = {name: value for name, value in asdict(defaults).items() if value is not UNSET}
     settings.pop("pinned_to", None)

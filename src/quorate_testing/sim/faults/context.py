@@ -113,7 +113,7 @@ class FaultContext:
         wanted = rng.sample(list(machines), len(machines))
         return next((number for number in wanted if machines[number].up), 0)
 
-    def any_key(self, rng: SeededRng) -> bytes:
+    def random_storage_key(self, rng: SeededRng) -> bytes:
         """Return the storage key of a random key that clients use."""
         return self.cluster.locate(*self._any_name(rng))
 
@@ -234,6 +234,6 @@ def _has_votes_for(cluster: Cluster, number: int, keys: Sequence[bytes]) -> bool
     if machine.votes_lost and machine.ready and machine.node is not None and cluster.has_ring_votes(number):
         registers = machine.node.storage.registers
         machine.votes_lost = any(
-            registers.abstains(key) or (key in machine.damaged and cluster.still_damaged(key)) for key in keys
+            registers.abstains(key) or (key in machine.damaged and cluster.count_damaged_copies(key)) for key in keys
         )
     return not machine.votes_lost

@@ -70,7 +70,11 @@ class HostFaults:
     def _slow_host(self, fault: FaultInstance) -> str:
         """Let a host's workers run for only a fifth of the time, as if the host were swapping."""
         rng, cluster = fault.rng, self._cluster
-        workers, period_ms, periods = self._any_host(fault), rng.uniform(200.0, 1_500.0), 3 + rng.below(10)
+        workers, period_ms, periods = (
+            self._workers_of_random_host(fault),
+            rng.uniform(200.0, 1_500.0),
+            3 + rng.below(10),
+        )
         if not workers:
             return ""
 
@@ -86,7 +90,7 @@ class HostFaults:
 
     def _lose_host(self, fault: FaultInstance) -> str:
         """Cut off a host, so that its workers could acknowledge writes among themselves. Then wipe all its disks."""
-        workers, cut_ms = self._any_host(fault), fault.rng.uniform(100.0, 4_000.0)
+        workers, cut_ms = self._workers_of_random_host(fault), fault.rng.uniform(100.0, 4_000.0)
         if not workers:
             return ""
         others = [number for number in self._cluster.present_machines() if number not in workers]
@@ -103,7 +107,7 @@ class HostFaults:
             self._processes.lose_disk(worker, fault.rng)
         scene.trace_action(fault, "disks of workers lost" if len(workers) > 1 else "wipe", f"{workers}")
 
-    def _any_host(self, fault: FaultInstance) -> list[int]:
+    def _workers_of_random_host(self, fault: FaultInstance) -> list[int]:
         """Return the workers of a random host with a running process. Empty if there is none."""
         machines, victim = self._cluster.machines, self._fault_context.victim(fault.rng)
         if not victim or machines[victim].is_removed:

@@ -119,7 +119,7 @@ class MembershipChanges:
         self.counts: dict[str, int] = {}
         # Both kinds of change start plans, which need a majority of the voters.
         if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:
-            faults.scene.may_forget = self._may_forget
+            faults.scene.may_forget = self._may_lose_ring_votes
         cluster.rings.on_newest.append(self._on_newest)
         cluster.on_departed = self._on_departed
 
@@ -204,7 +204,7 @@ class MembershipChanges:
         busy = self._lost_member or self._cluster.copies.leaving
         return not busy and self._faults.scene.can_lose_disk(number)
 
-    def _may_forget(self, number: int) -> bool:
+    def _may_lose_ring_votes(self, number: int) -> bool:
         """True if a majority of the ring's voters would keep their votes if member `number` lost its disk.
 
         Otherwise only `quorate force` could change the ring again.

@@ -154,7 +154,7 @@ class ProcessFaults:
         """Kill or partition all replicas of one key, or all but one, as when a rack loses its switch or its power."""
         rng, scene = fault.rng, self._fault_context
         cluster = scene.cluster
-        replicas = list(cluster.replicas(scene.any_key(rng)))  # Fewer than n while a cluster grows.
+        replicas = list(cluster.replicas(scene.random_storage_key(rng)))  # Fewer than n while a cluster grows.
         write_replicas = rng.sample(replicas, len(replicas))
         victims = [number for number in write_replicas[rng.below(2) :] if cluster.machines[number].up]
         if rng.chance(0.5):

@@ -32,7 +32,7 @@ def written_pages(disks: Iterable[Disk], nodes: Iterable[Node]) -> PageSet:
     return PageSet(b"", load)
 
 
-def has_whole_trees(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
+def has_all_pages(node: Node, stored_key: bytes, envelope: bytes | None) -> bool:
     """True if the node has stored or logged all pages of its record. A read cannot show this, because the cache may
     still hold a lost page."""
     try:

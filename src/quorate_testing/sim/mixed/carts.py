@@ -19,7 +19,7 @@ SESSION_MS: Final = 500
 Steps = list[tuple[Words, Any]]
 """A list of commands, each with its expected reply."""
 
-_TYPES: Final = (
+_CART_COMMANDS: Final = (
     (("HSET", "{}", "1"), "HDEL", "HEXISTS"),
     (("HINCRBY", "{}", "1"), "HDEL", "HEXISTS"),
     (("SADD", "{}"), "SREM", "SISMEMBER"),
@@ -38,9 +38,9 @@ class CartScript(NamedTuple):
     afterwards: Steps
 
 
-def draw_shopper(rng: SeededRng, name: str) -> CartScript:
+def draw_cart_script(rng: SeededRng, name: str) -> CartScript:
     cart, session = f"{BUCKET}:{name}cart", f"{BUCKET}:{name}session"
-    (add, *arguments), remove, has = rng.choice(_TYPES)
+    (add, *arguments), remove, has = rng.choice(_CART_COMMANDS)
     (old_session, *old_arguments), reply = rng.choice(_OLD_SESSIONS)
     is_new = rng.chance(0.3)
 

@@ -25,7 +25,7 @@ from quorate_testing.sim.machine.pages import with_pages
 
 ORDER_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
-NOTHING_IS_LOST: Final = Remedy(accept_partial_transactions=True)
+ACCEPT_PARTIAL_TRANSACTIONS: Final = Remedy(accept_partial_transactions=True)
 """Overrides the warning about data loss. The workload knows that the lost region had replicated all its writes, but the
 nodes cannot know that.
 """
@@ -172,9 +172,13 @@ class Operator:
             if all(member.region != region for member in cluster.ring.members):
                 reply(Admin({}))
             elif 2 * len(lost) >= len(cluster.ring.members):
-                node.force([member.name for member in lost], reply, remedy=NOTHING_IS_LOST)
+                node.force([member.name for member in lost], reply, remedy=ACCEPT_PARTIAL_TRANSACTIONS)
             else:
-                _commit(node, MembershipChange("leave", region=region, stopped=True, remedy=NOTHING_IS_LOST), reply)
+                _commit(
+                    node,
+                    MembershipChange("leave", region=region, stopped=True, remedy=ACCEPT_PARTIAL_TRANSACTIONS),
+                    reply,
+                )
 
         self.order(remove)
 

@@ -35,7 +35,7 @@ from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.faults.regions import RegionFaults
-from quorate_testing.sim.machine.pages import has_whole_trees, with_page_fanout
+from quorate_testing.sim.machine.pages import has_all_pages, with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts
 from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, KeyUnderTest
@@ -63,7 +63,7 @@ PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
 KEYS_CHECKED: Final = "keys checked against the model"
 CARTS: Final = "carts on the small side of a partition"
-BETWEEN_SKEWS_MS: Final = 100
+BEYOND_CLOCK_SKEW_MS: Final = 100
 """A pause that exceeds the largest clock skew, so that later writes get later timestamps on every node."""
 LAST_MOVES: Final = "moves during the loss of a region"
 
@@ -162,7 +162,7 @@ class MixedSimulation:
             self._boot()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._round(number)
-            self._shop_in_a_partition()
+            self._check_carts_during_partition()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
             self._violations.append(Violation("heal", str(stuck)))
@@ -199,7 +199,7 @@ class MixedSimulation:
             for name in self.names() if machine.serves else ():
                 assert machine.node is not None, "it serves"
                 key = self.cluster.locate(*name)
-                if not has_whole_trees(machine.node, key, self.cluster.stored(number, key)):
+                if not has_all_pages(machine.node, key, self.cluster.stored(number, key)):
                     self._violations.append(Violation("pages", f"node {number} lacks pages of its record of {name}"))
 
     # Rounds.
@@ -359,7 +359,7 @@ class MixedSimulation:
         self._clients.call(number, pipeline, replies.extend)
         return replies
 
-    def _shop_in_a_partition(self) -> None:
+    def _check_carts_during_partition(self) -> None:
         cluster, numbers = self.cluster, self.cluster.present_machines()
         fits = len(numbers) > 3 and not cluster.layout.regions and "partition" in self.options.faults
         act = self._draw_action("s1", "fault", 1.0) if fits else None
@@ -371,9 +371,9 @@ class MixedSimulation:
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
         # Choose the minority side so that it has as few replicas of the first hash tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
-        shoppers = [carts.draw_shopper(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
+        shoppers = [carts.draw_cart_script(rng, f"{tag}{number}") for number, tag in enumerate([*tags, *tags[:1] * 3])]
         self._send_and_expect([step for one in shoppers for step in one.before], numbers, rng)
-        self.loop.run_until(self.loop.now_us + 1000 * BETWEEN_SKEWS_MS)
+        self.loop.run_until(self.loop.now_us + 1000 * BEYOND_CLOCK_SKEW_MS)
         for source, target in cluster.network.links:
             if (source in side) != (target in side):
                 cluster.network.block(source, target)
@@ -384,7 +384,7 @@ class MixedSimulation:
         self._send_and_expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
         self._links.heal()
         self._settle()
-        self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BETWEEN_SKEWS_MS))
+        self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BEYOND_CLOCK_SKEW_MS))
         self._send_and_expect([step for one in shoppers for step in one.afterwards], numbers, rng)
         self._reached_counts[CARTS] = len(shoppers)
 

@@ -116,7 +116,7 @@ def _exchange(step: Step, key: Key, value: str) -> str | None:
         # The reply did not include the expired increments. They survive if another region extended their TTL.
         key.restore(expired)
     if before is not None and is_number(value):
-        key.continue_generation(before)
+        key.backdate_lifetime(before)
     return old
 
 
@@ -138,7 +138,7 @@ def _strings(step: Step, key: Key, words: list[str]) -> object:
         case ["GETDEL"]:
             old = _old_value(step, key)
             if old is not None:
-                _remove_taken(key)
+                _remove_returned_value(key)
                 key.restart_concurrent_ttl()
             elif not step.binds_lifetime and key.choose.maybe():
                 key.clear()
@@ -301,10 +301,12 @@ def _remove_moved(key: Key) -> None:
             key.remove(key.type, name)
         key.changed()
     else:
-        _remove_taken(key, lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe())
+        _remove_returned_value(
+            key, lambda fact: fact.type == key.type or not key.hides_another_type or key.choose.maybe()
+        )
 
 
-def _remove_taken(key: Key, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
+def _remove_returned_value(key: Key, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
     """Remove the value that a command returned. An expired value may stay, in case a concurrent write has extended
     its TTL.
     """

@@ -123,20 +123,20 @@ def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list
     left = [fact for fact in facts if late[fact.write] and fact.value is not lifetime]
     # An increment that was concurrent with the TTL command may survive the expiry, as it survives a delete, if its
     # counter is incremented again afterwards.
-    counting = {_run_of(fact) for fact in left if lifetime.own} - {None}
+    counting = {_counter_added_to(fact) for fact in left if lifetime.own} - {None}
     # If the key has expired before, an increment from before the current value was created cannot survive.
     is_first = not any(other.end.surely_before(lifetime.since) for other in lifetimes_in(facts))
     unseen = [
         fact
         for fact in facts
-        if _run_of(fact) in counting and not late[fact.write]
+        if _counter_added_to(fact) in counting and not late[fact.write]
         if fact.at != LONG_AGO and fact.write not in lifetime.saw
         if is_first or not fact.at.surely_before(lifetime.since)
     ]
     return left + [fact for fact in unseen if choose.maybe()]
 
 
-def _run_of(fact: Fact) -> tuple[str, str] | None:
+def _counter_added_to(fact: Fact) -> tuple[str, str] | None:
     """Return the counter or the HyperLogLog that `fact` adds to."""
     if fact.type == HYPERLOGLOG:
         return fact.type, ""

@@ -147,9 +147,9 @@ class Key:
     def clear(self, covered: Callable[[Fact], bool] = lambda fact: True) -> None:
         """Remove the value, or as much of it as a context covers."""
         gone = [fact for fact in self.all if covered(fact)]
-        if self._step.unseen and any(map(self._is_recent_command, gone)) and self.choose.maybe():
+        if self._step.unseen and any(map(self._is_recent_ttl_change, gone)) and self.choose.maybe():
             # Keep the TTL, because a concurrent value that this command has not seen may have inherited it.
-            gone = [fact for fact in gone if not self._is_recent_command(fact)]
+            gone = [fact for fact in gone if not self._is_recent_ttl_change(fact)]
         self._remove(gone)
         self.lifetime = None
         self._overrule_unseen()
@@ -159,7 +159,7 @@ class Key:
         if self._step.conflicts == "lww" and self._step.unseen and not self.choose.maybe():
             self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
 
-    def _is_recent_command(self, fact: Fact) -> bool:
+    def _is_recent_ttl_change(self, fact: Fact) -> bool:
         """True if the fact is a lifetime that a command such as EXPIRE has set in this round."""
         is_change = fact.type == LIFETIME and fact.value.rank == FROM_COMMAND and fact.value.origin != fact.write
         return is_change and fact.write >= self._step.first_of_round
@@ -192,7 +192,7 @@ class Key:
         end = own_end or self._bucket_end()
         self.add(LIFETIME, "", Expiry(since, end, self._is_own(own_end), rank, self._step.write))
 
-    def continue_generation(self, before: Expiry) -> None:
+    def backdate_lifetime(self, before: Expiry) -> None:
         """Optionally backdate the new value's lifetime to that of the replaced value, so that it also applies to
         concurrent writes.
         """

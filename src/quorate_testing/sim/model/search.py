@@ -120,7 +120,7 @@ class Operation:
         return self.commands[0][0] in _REPLACEMENTS and "CTX" not in self.commands[0] and not self.keeps_expiry
 
     @property
-    def takes_turns(self) -> bool:
+    def is_serialized_edit(self) -> bool:
         """True if this edit of a string is serialized with the key's other edits, so it sees all earlier ones."""
         is_edit = self.keeps_expiry and self.known
         needs_majority = self.one_region and self.conflicts == ("lww",) and self.commands[0][0] == "APPEND"
@@ -133,7 +133,7 @@ class Operation:
         return is_taken and len(self.conflicts) == 1
 
     @property
-    def drains_alone(self) -> bool:
+    def owns_returned_increments(self) -> bool:
         """True if no other operation may return the increments that this one returns and resets."""
         return self.known and not self.any_reply and len(self.conflicts) == 1
 
@@ -193,9 +193,9 @@ def explain(history: Sequence[Operation]) -> Verdict:
         return verdict
     # An unanswered put can reappear after a write that replaced it, because its second round writes it again.
     for put in parts:
-        if put.round <= verdict.unexplained.round and _may_return(put, parts):
+        if put.round <= verdict.unexplained.round and _may_reappear(put, parts):
             rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
-            if (other := _Search([*rest, *_rounds_of(put)]).verdict()).unexplained is None:
+            if (other := _Search([*rest, *_split_into_two_rounds(put)]).verdict()).unexplained is None:
                 return other
     if not verdict.complete:
         others = (_Search(parts, least_first=True), _Search(parts, forgets=True))
@@ -215,7 +215,7 @@ def _is_explained_before_conversions(history: Sequence[Operation]) -> bool:
     return _Search(decided).verdict().unexplained is None
 
 
-def _rounds_of(put: Operation) -> tuple[Operation, Operation]:
+def _split_into_two_rounds(put: Operation) -> tuple[Operation, Operation]:
     name, source, target, *_ = put.commands[0]
     # A RENAME's first round only copies. The added GET excludes collections, which have no second round.
     copy = (("COPY", source, target, "REPLACE"), ("GET", source))
@@ -260,7 +260,7 @@ def _may_differ(read: Operation, write: Operation, history: Sequence[Operation])
     return write.disturbed or any(_may_see(one, write) and not must_see(one, read) for one in others)
 
 
-def _may_return(put: Operation, history: Sequence[Operation]) -> bool:
+def _may_reappear(put: Operation, history: Sequence[Operation]) -> bool:
     """True if a put's value may reappear: a concurrent write may have replaced it between the put's two rounds."""
     words = put.commands[0]
     replaces_all = "CTX" not in words or "lww" in put.conflicts
@@ -313,7 +313,7 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
     return all(one.overlaps and (must_see(one, other) or must_see(other, one)) for one, other in pairs)
 
 
-def _is_enough_for(operation: Operation, view: State) -> bool:
+def _may_fallbacks_answer(operation: Operation, view: State) -> bool:
     """True if fallbacks that hold only the writes in `view` may answer `operation`."""
     name, _, *members = operation.commands[0]
     if name in _REMOVALS:
@@ -354,7 +354,7 @@ class _Search:
         self._known_mask = _mask(i for i in numbers if history[i].known)
         self._writes = _mask(i for i in numbers if not history[i].reads_only)
         self._see_all = _mask(i for i in numbers if history[i].uses_consensus)
-        self._take_turns = _mask(i for i in numbers if history[i].takes_turns)
+        self._take_turns = _mask(i for i in numbers if history[i].is_serialized_edit)
         self._take_values = _mask(i for i in numbers if history[i].takes_value)
         self._inherit = _mask(i for i in numbers if _inherits(history[i], history))
         self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
@@ -557,7 +557,7 @@ class _Search:
         """Yield the sets of writes that an operation may have seen, usually the largest first."""
         operation = self._history[number]
         required = -1 if self._see_all >> number & 1 else self._before[number]
-        required |= self._take_turns if operation.takes_turns else 0
+        required |= self._take_turns if operation.is_serialized_edit else 0
         required |= self._take_values if operation.takes_value else 0
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
@@ -571,7 +571,7 @@ class _Search:
             for count in counts if self._least_first else reversed(counts):
                 for states in combinations(optional, count):
                     view = reduce(State.merge, states, start)
-                    if view not in tried and (start is seen or _is_enough_for(operation, view)):
+                    if view not in tried and (start is seen or _may_fallbacks_answer(operation, view)):
                         tried.add(view)
                         yield view
 
@@ -614,7 +614,9 @@ class _Search:
                 replies.append(commands.run(step, words))
             step.write += 1
         removed = view.removed | (view.facts - step.facts) | step.overruled
-        return replies, State(frozenset(step.facts), removed, frozenset(step.drained if operation.drains_alone else ()))
+        return replies, State(
+            frozenset(step.facts), removed, frozenset(step.drained if operation.owns_returned_increments else ())
+        )
 
 
 def _mask(numbers: Iterator[int] | list[int]) -> int:

@@ -153,7 +153,7 @@ def a_lifetime_is_changed_by_a_put(patches: Patches) -> None:
 
 @mutant("The shorter of two TTLs of a value wins.", ("life",))
 def the_earlier_lifetime_counts(patches: Patches) -> None:
-    patches.replace(algebra, "_one_of", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
+    patches.replace(algebra, "_choose_copy", lambda one, twin: min(one, twin, key=lambda copy: copy.kind))
 
 
 @mutant("In lww buckets, the earliest write wins.", (Check.LOST_WRITE,))

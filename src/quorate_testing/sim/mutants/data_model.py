@@ -46,17 +46,23 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import Plant, mutant
 
 
-def _of_model(bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] = KINDS) -> Callable[[Plant], Plant]:
+def _mixed_workload_mutant(
+    bug: str, *features: str, nodes: int = 0, faults: tuple[str, ...] = KINDS
+) -> Callable[[Plant], Plant]:
     options = SimOptions(workload="mixed", features=features, nodes=nodes, faults=faults)
     return mutant(bug, ("model",), options, "few seeds enable all the features that it needs")
 
 
-@_of_model("A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions")
+@_mixed_workload_mutant(
+    "A reset of a counter does not record the increments that it saw.", "counter", "reset", "race", "regions"
+)
 def a_reset_counts_increments_again(patches: Patches) -> None:
     patches.replace(events, "observed_resets_for", lambda *elements, **options: [])
 
 
-@_of_model("A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions")
+@_mixed_workload_mutant(
+    "A sketch that grows keeps the elements that a delete has seen.", "hyperloglog", "reset", "race", "regions"
+)
 def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
     def add_without_log(own: list[Element], added: Element, raises: bool, *rest: Any) -> list[Element] | None:
         assert isinstance(added.value, bytes)
@@ -85,7 +91,7 @@ def logged_pages_are_not_stored(patches: Patches) -> None:
     patches.replace(PageStore, "store_needed", lambda self, key: self.logs.by_key[key].needed.clear())
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "A write after the expiry deletes the old value, which another region may have prolonged.",
     *("set", "siblings", "expire", "race", "regions", "fault"),
 )
@@ -104,18 +110,18 @@ def a_drain_hides_concurrent_increments(patches: Patches) -> None:
     patches.replace(events, "since_after_read_and_reset", lambda record, found, time: time)
 
 
-@_of_model("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
+@_mixed_workload_mutant("A condition does not see that its key has expired.", "string", "none", "bucket ttl", "context")
 def expiry_is_not_decided(patches: Patches) -> None:
     patches.replace(register_values, "has_expired", lambda record, now_ms: False)
 
 
-@_of_model("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
+@_mixed_workload_mutant("APPEND takes the bucket's ttl for the key's own lifetime.", "string", "bucket ttl")
 def the_buckets_ttl_does_not_restart(patches: Patches) -> None:
     for module in (requests, kept_expiry):
         patches.replace(module, "own_expiry_ms", lambda kind, expiry_ms: expiry_ms or -1)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "A merge drops a change of a lifetime with the value that APPEND or KEEPTTL has replaced.",
     *("string", "lww", "expire", "race", "regions", "fault"),
     faults=("region cut",),
@@ -135,7 +141,7 @@ def a_dropped_lifetime_beats_a_later_one(patches: Patches) -> None:
     patches.replace(origins, "_has_replaced", lambda record, origin, other: False)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "GETEX and PERSIST read a counter, and then change the lifetime of the value that has replaced it.",
     *("counter", "lww", "expire", "reset", "race"),
 )
@@ -143,12 +149,14 @@ def a_lifetime_goes_to_another_value(patches: Patches) -> None:
     patches.replace(lifetime_operation, "_as_found", lambda read, written: read)
 
 
-@_of_model("APPEND reads and writes at the client's node, not at the key's coordinator.", "string", "lww", "race")
+@_mixed_workload_mutant(
+    "APPEND reads and writes at the client's node, not at the key's coordinator.", "string", "lww", "race"
+)
 def appends_do_not_take_turns(patches: Patches) -> None:
     patches.replace(Session, "coordinates_edits", lambda self, key: False)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "Two coordinators of a key append to the same value.",
     *("string", "lww", "race", "fault"),
     faults=("bridge", "reset", "restart", "partition"),
@@ -169,7 +177,9 @@ def a_take_in_doubt_ignores_receipts(patches: Patches) -> None:
     patches.replace(in_doubt, "rivals_of", lambda origin_node, receipts: [])
 
 
-@_of_model("A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault")
+@_mixed_workload_mutant(
+    "A coordinator that has missed writes replies without reading first.", "counter", "lww", "reset", "fault"
+)
 def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     def read(self: Any, *arguments: Any) -> None:
         self._is_current = True
@@ -178,12 +188,14 @@ def a_stale_coordinator_does_not_read_first(patches: Patches) -> None:
     patches.replace(ElementOperation, "_read", read)
 
 
-@_of_model("A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion")
+@_mixed_workload_mutant(
+    "A change of conflicts drops a value that is beside a later tombstone.", "siblings", "context", "conversion"
+)
 def a_conversion_drops_a_live_value(patches: Patches) -> None:
     patches.replace(conversion, "converted_record", lambda record, *rest: record)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "A bucket with data changes its conflicts without a plan.",
     *("siblings", "context", "conversion"),
 )
@@ -213,17 +225,21 @@ def an_overtaken_put_leaves_older_cells(patches: Patches) -> None:
     patches.replace(Arrivals, "known_before", lambda self, key, put: {})
 
 
-@_of_model("A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region")
+@_mixed_workload_mutant(
+    "A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region"
+)
 def a_register_has_two_quorums(patches: Patches) -> None:
     patches.replace(metadata, "deciding_bits", lambda properties, side, all: regions.bits_of(properties, all))
 
 
-@_of_model("Only the deciding region stores a conflicts=none bucket.", "string", "none", "regions", "lost region")
+@_mixed_workload_mutant(
+    "Only the deciding region stores a conflicts=none bucket.", "string", "none", "regions", "lost region"
+)
 def registers_have_no_copies(patches: Patches) -> None:
     patches.replace(regions.RegionalLists, "copy_regions", lambda self, n, bits: [])
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "A move waits only for the first region before it removes its source.",
     *("string", "lww", "rename", "regions", "lost region"),
 )
@@ -238,7 +254,7 @@ def a_move_waits_only_for_the_first_region(patches: Patches) -> None:
     genuine = patches.replace(MovedCopy, "awaited", awaited)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "A range trusts replicas that disagree.",
     *("string", "none", "reset", "range", "race", "fault"),
     nodes=3,
@@ -256,7 +272,7 @@ def a_range_shows_undecided_values(patches: Patches) -> None:
     genuine = patches.replace(Listing, "_read_here", read_here)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     "Fallbacks alone acknowledge a delete.",
     *("string", "siblings", "reset", "race", "fault"),
     nodes=6,
@@ -281,19 +297,21 @@ def an_expiry_uncovers_an_older_value(patches: Patches) -> None:
     patches.replace(plain_path, "hiding_older", lambda body: body)
 
 
-@_of_model("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")
+@_mixed_workload_mutant("A repeat that is too old to recognise is applied again.", "string", "none", "repeat")
 def an_old_repeat_is_applied_again(patches: Patches) -> None:
     for name in ("may_be_forgotten", "was_replaced", "register_may_have_forgotten"):
         patches.replace(RecentOperations, name, lambda *arguments: False)
 
 
-@_of_model("A repeated put resets the increments that followed its first attempt.", "counter", "siblings", "repeat")
+@_mixed_workload_mutant(
+    "A repeated put resets the increments that followed its first attempt.", "counter", "siblings", "repeat"
+)
 def a_repeat_resets_later_increments(patches: Patches) -> None:
     patches.replace(repeats, "_has_attempt_and_elements", lambda *arguments: False)
     patches.replace(second_round, "has_operation", lambda *arguments: None)
 
 
-@_of_model(
+@_mixed_workload_mutant(
     'A command that has done a part of its work reports "not done".',
     *("string", "none", "rename", "flush", "fault"),
     nodes=5,

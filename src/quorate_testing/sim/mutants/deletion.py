@@ -16,7 +16,7 @@ from quorate_testing.sim.base.fault_kinds import DAYS, SET_BACK
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.mutants.trees import stop_comparing
+from quorate_testing.sim.mutants.trees import disable_anti_entropy
 
 _DAYS = SimOptions(seconds=30, faults=(DAYS,))
 _WHY = "tombstones are removed only after days"
@@ -59,7 +59,7 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
-    stop_comparing(patches)  # Without anti-entropy, replicas still differ when tombstones are collected.
+    disable_anti_entropy(patches)  # Without anti-entropy, replicas still differ when tombstones are collected.
 
 
 @mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _DAYS, _WHY)
@@ -101,7 +101,7 @@ def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
         return list(range(len(entries))) if whole else genuine(self, entries, horizon_ms)
 
     genuine = patches.replace(TombstoneCollector, "_confirmable", confirmable)
-    stop_comparing(patches)
+    disable_anti_entropy(patches)
 
 
 @mutant(

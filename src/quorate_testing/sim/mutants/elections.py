@@ -17,10 +17,10 @@ from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-ONLY_SLOWER: Final = "it delays requests, and harms no data; a scenario covers it"
+WHY_UNDETECTED: Final = "it delays requests, and harms no data; a scenario covers it"
 
 
-@mutant("After a power failure, a takeover always needs every voter.", ("heal",), unseen_because=ONLY_SLOWER)
+@mutant("After a power failure, a takeover always needs every voter.", ("heal",), unseen_because=WHY_UNDETECTED)
 def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
     patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: False)
 
@@ -40,17 +40,21 @@ def unsynced_entries_are_applied(patches: Patches) -> None:
     patches.replace(Leader, "_must_be_synced", lambda self, entry: entry.needs_sync)
 
 
-@mutant("A voter replaces a working leader whose replies are late.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant(
+    "A voter replaces a working leader whose replies are late.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED
+)
 def a_late_reply_causes_a_takeover(patches: Patches) -> None:
     patches.replace(Election, "leader_answers", lambda self: False)
 
 
-@mutant("An overloaded leader gets no more time than an idle one.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant(
+    "An overloaded leader gets no more time than an idle one.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED
+)
 def load_is_taken_for_silence(patches: Patches) -> None:
     patches.replace(Election, "_silence_ms", lambda self: SILENT_MS)
 
 
-@mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def followers_shed_no_load(patches: Patches) -> None:
     def finish(self: Any, result: Any) -> None:
         self.policy.measures_load = False
@@ -59,36 +63,40 @@ def followers_shed_no_load(patches: Patches) -> None:
     genuine = patches.replace(ForwardOperation, "_finish", finish)
 
 
-@mutant("A voter that keeps stalling takes the lead.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant("A voter that keeps stalling takes the lead.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def a_stalling_voter_takes_the_lead(patches: Patches) -> None:
     patches.replace(Election, "has_stalled_within", lambda self, period_ms: False)
 
 
-@mutant("A voter that has lost the lead competes again immediately.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant(
+    "A voter that has lost the lead competes again immediately.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED
+)
 def a_deposed_leader_does_not_back_off(patches: Patches) -> None:
     patches.replace(Election, "on_deposed", lambda self: None)
 
 
-@mutant("A rebooted node is ready before it can vote.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant("A rebooted node is ready before it can vote.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def a_node_is_ready_without_its_votes(patches: Patches) -> None:
     patches.replace(Readiness, "_awaits_votes", lambda self, waited_ms: False)
 
 
 @mutant(
-    "A restarted node is ready before it has its groups' writes.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER
+    "A restarted node is ready before it has its groups' writes.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED
 )
 def a_node_is_ready_before_it_catches_up(patches: Patches) -> None:
     patches.replace(Loads, "is_catching_up", lambda self: False)
 
 
 @mutant(
-    "A restarted node is ready while a cached DNS name hides a peer.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER
+    "A restarted node is ready while a cached DNS name hides a peer.",
+    (Check.AVAILABILITY,),
+    unseen_because=WHY_UNDETECTED,
 )
 def a_node_does_not_outwait_dns(patches: Patches) -> None:
     patches.replace(Readiness, "_wait_ms", lambda self: MEMBER_WAIT_MS)
 
 
-@mutant("A stopping node keeps the lead until it is gone.", (Check.AVAILABILITY,), unseen_because=ONLY_SLOWER)
+@mutant("A stopping node keeps the lead until it is gone.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
 def a_stopping_node_keeps_the_lead(patches: Patches) -> None:
     patches.replace(Groups, "hand_over", lambda self: True)
 

@@ -162,7 +162,7 @@ def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     SCENARIO,
 )
 def a_group_does_not_wait_for_its_predecessor(patches: Patches) -> None:
-    patches.replace(Groups, "_has_inherited", lambda self, placement: True)
+    patches.replace(Groups, "_has_former_group_drained", lambda self, placement: True)
 
 
 @mutant("A write whose term has ended runs again, although its entry was decided.", CHECKS, FAILOVERS, WHY)

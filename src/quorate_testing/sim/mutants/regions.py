@@ -16,7 +16,7 @@ from quorate_testing.sim.base.fault_kinds import DAYS, REGION_CUT, REGION_DOWN
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
-from quorate_testing.sim.mutants.trees import stop_comparing
+from quorate_testing.sim.mutants.trees import disable_anti_entropy
 
 _CUT: Final = SimOptions(seconds=20, regions=2, faults=(REGION_CUT, "kill"))
 _DAYS: Final = SimOptions(seconds=60, regions=2, faults=(DAYS,))
@@ -100,4 +100,4 @@ def writes_to_other_regions_are_sent_once(patches: Patches) -> None:
         self.ports.count("hints_lost")
 
     patches.replace(CrossRegionReplication, "keep_hint", keep)
-    stop_comparing(patches)
+    disable_anti_entropy(patches)

@@ -18,7 +18,7 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 
-def stop_comparing(patches: Patches) -> None:
+def disable_anti_entropy(patches: Patches) -> None:
     """Disable anti-entropy on all nodes."""
     patches.replace(AntiEntropy, "_exchange_if_due", lambda self: None)
     patches.replace(AntiEntropy, "wake", lambda self, peer: None)
@@ -26,7 +26,7 @@ def stop_comparing(patches: Patches) -> None:
 
 @mutant("Replicas are never compared in the background.", (Check.CONVERGENCE,))
 def replicas_never_compare(patches: Patches) -> None:
-    stop_comparing(patches)
+    disable_anti_entropy(patches)
 
 
 @mutant(

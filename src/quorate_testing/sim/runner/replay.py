@@ -17,7 +17,7 @@ from quorate_testing.sim.base.options import SimOptions
 SKIPPED_MAX = 100_000
 """Maximum number of fault names that ranges may expand to. No run has this many."""
 _RANGE = re.compile(r"([a-z]+)(\d{1,6})(?:-([a-z]*)(\d{1,6}))?")
-_DIRECT = (
+_SCALAR_OPTIONS = (
     "workload",
     "level",
     "nodes",
@@ -37,7 +37,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
     """Return the command line that replays this run with a transcript."""
     defaults = SimOptions()
     words = [f"quorate sim --seed {seed} --trace"]
-    for name in _DIRECT:
+    for name in _SCALAR_OPTIONS:
         value = getattr(options, name)
         if value != getattr(defaults, name):
             option = name.replace("_", "-")
@@ -52,7 +52,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
         words.append(f"--faults '{_abbreviate_kinds(options.faults)}'")
     if options.skipped:
         words.append(f"--skip {format_fault_ranges(options.skipped)}")
-    assert {*_DIRECT, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
+    assert {*_SCALAR_OPTIONS, "small_pages", "slow_reads", "features", "faults", "skipped"} == set(
         msgspec.structs.asdict(options)
     ), "an option that it does not tell"
     return " ".join(words)

@@ -33,7 +33,7 @@ PRECISION_SHARE = 0.05
 
 SEED_CHOSEN_OPTIONS = ("clients", "nodes")
 """Options that are 0 where the seed chooses."""
-DRAWN_MAX = 8
+SEED_CHOSEN_SIZE_MAX = 8
 """The largest number of clients or nodes that a seed chooses."""
 
 Evaluate = Callable[[Iterable[SimOptions]], Iterator[Outcome]]
@@ -80,8 +80,8 @@ class Shrinker:
                 before = self.options
                 self._shorten()
                 self._skip_faults()
-                self._fewer_kinds()
-                self._fewer_of_each()
+                self._drop_fault_kinds()
+                self._reduce_clients_keys_and_nodes()
                 if self.options == before:
                     complete = True
                     break
@@ -151,7 +151,7 @@ class Shrinker:
 
     # Steps that produce a different run.
 
-    def _fewer_kinds(self) -> None:
+    def _drop_fault_kinds(self) -> None:
         """Keep only the kinds of faults that occurred, and then try dropping each of them."""
         happened = tuple(kind for kind in self.options.faults if self.outcome.faults.get(kind, 0))
         if happened != self.options.faults:
@@ -160,7 +160,7 @@ class Shrinker:
             rest = tuple(other for other in self.options.faults if other != kind)
             self._first_failing([self._changed(faults=rest)])
 
-    def _fewer_of_each(self) -> None:
+    def _reduce_clients_keys_and_nodes(self) -> None:
         if self.options.nodes == 0 and self.outcome.nodes:
             self._first_failing([self._changed(nodes=self.outcome.nodes)])
         for name, least in (
@@ -171,7 +171,7 @@ class Shrinker:
             ("cold_keys", 0),
             ("nodes", 1),
         ):
-            present: int = getattr(self.options, name) or (DRAWN_MAX if name in SEED_CHOSEN_OPTIONS else 0)
+            present: int = getattr(self.options, name) or (SEED_CHOSEN_SIZE_MAX if name in SEED_CHOSEN_OPTIONS else 0)
             sizes = sorted({least, least + 1, least + 2, present // 2, present - 1})
             smaller = [self._changed(**{name: size}) for size in sizes if least <= size < present]
             if smaller:

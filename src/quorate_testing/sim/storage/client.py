@@ -217,7 +217,7 @@ class Client:
                     now_us,
                     result.keys,
                     wall_ms,
-                    self._workload.served_by(attempt.node, self._workload.locate(request.bucket, b"")),
+                    self._workload.serving_region(attempt.node, self._workload.locate(request.bucket, b"")),
                 )
             )
 
@@ -234,7 +234,7 @@ class Client:
             strict=request.bucket in self._workload.strict_buckets,
             wall_ms=self._workload.wall_time_reached(attempt),
             session=self.number,
-            region=self._workload.served_by(attempt.node, stored_key),
+            region=self._workload.serving_region(attempt.node, stored_key),
         )
         self._workload.history.reads.append(read)
         self._remember(stored_key, result.context, "read", read)

@@ -178,7 +178,7 @@ class Dispatcher:
         wanted = [REGIONS[client % len(REGIONS)], *REGIONS[client % 2 :], *REGIONS]
         return next((region for region in wanted if region in served), REGIONS[0])
 
-    def served_by(self, node: int, stored_key: bytes) -> str:
+    def serving_region(self, node: int, stored_key: bytes) -> str:
         """Return the region whose replicas currently serve this key for `node`."""
         asked = self.cluster.machines[node].node
         if asked is None or not self.cluster.layout.regions:
@@ -193,7 +193,7 @@ class Dispatcher:
         If `node` has since adopted a newer ring, it may now use another region. The dot alone does not identify the
         region either, because a retry in another region stores the first attempt's dot there.
         """
-        served = self.served_by(node, entry.storage_key)
+        served = self.serving_region(node, entry.storage_key)
         dots = self.cluster.observer.acked_dots(entry, clock)
         count = partial(self.cluster.copies.count, entry.storage_key, strict=entry.strict, region=served)
         if repeated and any(count(dot) >= max(1, entry.w) for dot in dots):
@@ -298,7 +298,7 @@ class Dispatcher:
             entry.acks[-1].write_replicas = max(
                 count(entry.storage_key, dot, True, region=entry.region) for dot in dots
             )
-            if copies + self.cluster.still_damaged(entry.storage_key) < max(1, entry.w):
+            if copies + self.cluster.count_damaged_copies(entry.storage_key) < max(1, entry.w):
                 message = f"write #{entry.number} of {entry.storage_key!r} is acknowledged with w={entry.w} and has"
                 self.violations.append(
                     Violation(Check.WRITE_QUORUM, f"{message} {copies} durable copies of its dots {dots}")
@@ -312,7 +312,7 @@ class Dispatcher:
         """If the key's replicas are on different hosts, the write must be on more than one host."""
         cluster, key = self.cluster, entry.storage_key
         machines, replicas = cluster.machines, cluster.replicas(key)
-        if cluster.ring.transition is not None or cluster.still_damaged(key):
+        if cluster.ring.transition is not None or cluster.count_damaged_copies(key):
             return
         hosts = {machines[member].own.host for dot in dots for member in cluster.copies.holders(key, dot)}
         if len(hosts) == 1 < len(replicas) == len({machines[replica].own.host for replica in replicas}):
@@ -325,7 +325,7 @@ class Dispatcher:
         for region in REGIONS[: len(self.cluster.layout.regions)]:
             copies = max(self.cluster.copies.count(entry.storage_key, dot, True, region=region) for dot in dots)
             replicas = self.cluster.replicas(entry.storage_key, region)
-            damaged = self.cluster.still_damaged(entry.storage_key)
+            damaged = self.cluster.count_damaged_copies(entry.storage_key)
             if replicas != own and copies + damaged < len(replicas) // 2 + 1:
                 message = f"write #{entry.number} of {entry.storage_key!r}, from {entry.region}, is acknowledged with"
                 self.violations.append(

@@ -157,7 +157,7 @@ class ElementClient:
     ) -> None:
         workload, now_us = self._workload, self._workload.cluster.loop.now_us
         key = workload.cluster.locate(request.bucket, request.key) if not isinstance(request, KeysRequest) else b""
-        region = workload.served_by(attempt.node, key) if attempt is not None else ""
+        region = workload.serving_region(attempt.node, key) if attempt is not None else ""
         if isinstance(request, GetRequest):
             if isinstance(result, GetResult):
                 seen = state_of_read(request.key, with_all_elements(workload.cluster.written_pages(), result))

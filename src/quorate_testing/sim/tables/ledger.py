@@ -103,10 +103,10 @@ class Ledger:
             *[self._append] * 2,
             *[self._overwrite] * 2,
             self._read_total,
-            self._find_new_item,
+            self._check_new_item_is_indexed,
         ]
         if self._small_tables < SMALL_TABLES_MAX and rng.chance(0.03):
-            await self._find_new_table(rng)
+            await self._create_and_describe_table(rng)
         else:
             await rng.choice(forms)(rng)
 
@@ -148,7 +148,7 @@ class Ledger:
         if total := sum([int(account["n"]["N"]) for account in accounts]):
             self._table.report_violation("bank", f"the accounts hold {total}, not 0: {accounts}")
 
-    async def _find_new_item(self, rng: SeededRng) -> None:
+    async def _check_new_item_is_indexed(self, rng: SeededRng) -> None:
         name, index = f"new{next(self._table.numbers)}", rng.choice(self._indexes)
         item = key_of(f"{name}/item") | {"g": {"S": name}, "n": {"N": "1"}}
         if (await self._sdk.call(rng, "PutItem", {"TableName": NAME, "Item": item})).ok:
@@ -156,7 +156,7 @@ class Ledger:
             if found not in (None, [item]):
                 self._table.report_violation("index", f"{index} has {found}, and not {item}")
 
-    async def _find_new_table(self, rng: SeededRng) -> None:
+    async def _create_and_describe_table(self, rng: SeededRng) -> None:
         self._small_tables += 1
         named = {"TableName": f"small{self._small_tables}"}
         request = named | _units(1) | {"AttributeDefinitions": _DEFINITIONS[:2], "KeySchema": _schema("pk", "sk")}

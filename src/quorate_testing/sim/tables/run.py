@@ -122,7 +122,7 @@ class TableSimulation(Phases[TableLoad]):
             node.indexes.change(change, lambda result: reply(result if isinstance(result, Failure) else Admin({})))
 
         self._operator.order(give)
-        self._await_orders()
+        self._await_operator_requests()
 
     def _schedule(self) -> None:
         load, at_ms = self.load, 1000 * self.options.seconds * self._rng.random()
@@ -140,7 +140,7 @@ class TableSimulation(Phases[TableLoad]):
     def _run_checks(self) -> None:
         self._retry_until_done(self.load.ledger.audit, "the table cannot be read")
         self._retry_until_done(self.load.profiles.audit, "the profiles cannot be read")
-        self._check_leftovers()
+        self._check_no_intents_remain()
 
     def _retry_until_done(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
         """Repeat an operation until it returns true."""

@@ -19,7 +19,7 @@ CHECK: Final = "serial"
 WIDTH: Final = 8
 """The width of each element in a string, so that the reply of `APPEND` gives the number of elements."""
 ANOMALIES_SHOWN: Final = 3
-AUDITED_TOGETHER: Final = 16
+KEYS_PER_AUDIT_TRANSACTION: Final = 16
 
 Plan = Sequence[tuple[str, int]]
 """The steps of a transaction: (key, the element to append or 0 for a read)."""
@@ -97,8 +97,8 @@ class Appends:
         for step in plan:
             if (yield from self._single(table, history, [step])).outcome != OK:
                 return False
-        for first in range(0, len(plan), AUDITED_TOGETHER):
-            part = plan[first : first + AUDITED_TOGETHER]
+        for first in range(0, len(plan), KEYS_PER_AUDIT_TRANSACTION):
+            part = plan[first : first + KEYS_PER_AUDIT_TRANSACTION]
             if (yield from self._record(history, part, table.multi(_commands(part)))).outcome != OK:
                 return False
         if table.blackout_us >= 0:

@@ -44,16 +44,18 @@ def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
         number
         for number, machine in cluster.machines.items()
         if machine.node is not None
-        and any(mark.transaction in intents for _, one in _open_at(machine.node) for mark in one.commit_records)
+        and any(
+            mark.transaction in intents for _, one in _unfinished_on_node(machine.node) for mark in one.commit_records
+        )
     ]
 
 
 def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
     nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
-    return [item for node in nodes for item in _open_at(node)]
+    return [item for node in nodes for item in _unfinished_on_node(node)]
 
 
-def _open_at(node: Node) -> list[tuple[bytes, Pending]]:
+def _unfinished_on_node(node: Node) -> list[tuple[bytes, Pending]]:
     """Return one member's unfinished transactions. Most intents are resolved before a checkpoint, so they appear
     only in a group's log.
     """

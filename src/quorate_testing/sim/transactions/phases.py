@@ -82,7 +82,7 @@ class Phases(ABC, Generic[L]):
     def run(self) -> Outcome:
         try:
             self.boot()
-            self._disturb()
+            self._run_under_faults()
             self._heal()
             self._run_checks()
             self._violations += check_all_trees(self.cluster)
@@ -126,13 +126,13 @@ class Phases(ABC, Generic[L]):
     @abstractmethod
     def _run_checks(self) -> None: ...
 
-    def _await_orders(self) -> None:
+    def _await_operator_requests(self) -> None:
         try:
             self.wait(lambda: not self._operator.pending and self._is_steady(), "an operator's change did not finish")
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
 
-    def _disturb(self) -> None:
+    def _run_under_faults(self) -> None:
         self.load.start()
         self._faults.start()
         if MEMBERSHIP in self._faults.enabled:
@@ -145,7 +145,7 @@ class Phases(ABC, Generic[L]):
         for part in (self._changes, self._bucket_changes, self.load, self._faults):
             part.stop()
 
-    def _check_leftovers(self) -> None:
+    def _check_no_intents_remain(self) -> None:
         try:
             self.wait(lambda: not leftovers(self.cluster), "")
         except Stuck:

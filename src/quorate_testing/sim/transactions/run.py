@@ -46,7 +46,7 @@ class TransactionSimulation(Phases[Load]):
         self.wait(self._is_steady, "the cluster did not start")
         if defaults := self.cluster.placement_of(""):
             self._operator.set_bucket("", **defaults)
-            self._await_orders()
+            self._await_operator_requests()
         self._create_buckets("")
         for scenario in self.load.scenarios:
             if not self._run_dialogue_and_wait(scenario.set_up()):
@@ -57,7 +57,7 @@ class TransactionSimulation(Phases[Load]):
     def _create_buckets(self, suffix: str) -> None:
         for bucket in BUCKETS:
             self._operator.set_bucket(bucket + suffix, conflicts="none", **self.cluster.placement_of(bucket))
-            self._await_orders()
+            self._await_operator_requests()
 
     def _schedule(self) -> None:
         if self._has_blackouts:
@@ -106,18 +106,18 @@ class TransactionSimulation(Phases[Load]):
             for conflicts in ("lww", "none"):
                 self._faults.scene.trace_action(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
-                self._await_orders()
+                self._await_operator_requests()
         self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
 
     def _run_checks(self) -> None:
         # In half of the runs, the nodes must finish interrupted transactions before any read prompts them to.
         if self._rng.chance(0.5):
-            self._check_leftovers()
+            self._check_no_intents_remain()
         self._audit(self.load.table)
         backups = [run.backup for run in self._backups if run.backup is not None]
         if backups:  # Prefer a backup that contains a half-finished transaction.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
-        self._check_leftovers()
+        self._check_no_intents_remain()
         if self._has_feature(FORCE):
             self._lose_all_but_one_member()
 
@@ -167,10 +167,10 @@ class TransactionSimulation(Phases[Load]):
         """Load the backup into new buckets, and check those."""
         self._create_buckets(RESTORED)
         self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
-        self._await_orders()
+        self._await_operator_requests()
         for bucket in BUCKETS:
             self._operator.restore(bucket + RESTORED, backup.restored_records(bucket), backup.pages)
-        self._await_orders()
+        self._await_operator_requests()
         table = Table(self.load.table.now_us, backup.began_us)
         self._audit(table, RESTORED)
         self._violations += table.violations

@@ -8,7 +8,7 @@ import pytest
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.node.available.leases.messages import TakePrepareReply
 from quorate.values.requests import ForwardPut
-from tests.unit.pop_faults import TAKES, faults_of, left_in_doubt
+from tests.unit.pop_faults import TAKES, faults_of, start_pop_in_doubt
 from tests.unit.redis_cluster import RedisCluster, flatten, hold_back, on_key, send, tagged_cluster
 from tests.unit.resp_session import Session
 
@@ -46,7 +46,7 @@ def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, ta
 def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
     cluster.call(cluster.second, on_key("SET @ next"))
     time_out(client)
@@ -73,7 +73,7 @@ def test_a_getdel_with_an_unknown_outcome_is_not_completed_for_a_disconnected_cl
 def test_a_half_closed_client_gets_the_value_of_a_getdel_whose_outcome_was_unknown() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     time_out(client)
     cluster.heal()
     until_ended(cluster, client)

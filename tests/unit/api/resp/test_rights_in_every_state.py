@@ -55,7 +55,7 @@ def after(*before: Words) -> Callable[[Session, Words], Any]:
     return lambda session, words: send(session, *before, words)[-1]
 
 
-def at_exec(session: Session, words: Words) -> Any:
+def revoke_before_exec(session: Session, words: Words) -> Any:
     """Queue the command in MULTI, revoke the user's rights, and return its reply from EXEC. None if it was not
     queued."""
     properties = session.store.bucket_properties
@@ -94,7 +94,7 @@ STATES: dict[str, Callable[[Session, Words], Any]] = {
     "after HELLO as another user": after(AS_ANNA, ("HELLO", 2, *AS_SHOP)),
     "after RESET": after(AS_ANNA, ("SUBSCRIBE", "news"), ("RESET",), AS_SHOP),
     "queued": after(AS_SHOP, ("MULTI",)),
-    "at EXEC": at_exec,
+    "at EXEC": revoke_before_exec,
     "behind a blocked pop": behind_a_blocked_pop,
     "behind a write": behind_a_write,
     "redis.call": lambda session, words: send(session, AS_SHOP, ("EVAL", CALL, 0, *words))[-1],

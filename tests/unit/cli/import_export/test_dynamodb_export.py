@@ -11,7 +11,7 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.saved_files import open_saved
+from quorate.cli.import_export.saved_files import open_import_file
 
 ITEMS = [b'{"Item":{"id":{"N":"%d"}}}' % number for number in range(3)]
 FOLDER = "prefix/AWSDynamoDB/0169-03"
@@ -36,7 +36,7 @@ def write_export(folder, **summary):
 
 
 def lines_of(path):
-    with open_saved(path, Layout()) as file:
+    with open_import_file(path, Layout()) as file:
         return file.read().splitlines()
 
 

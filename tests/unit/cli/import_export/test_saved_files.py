@@ -17,7 +17,7 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export import saved_files
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.rows import Row, open_rows
-from quorate.cli.import_export.saved_files import open_saved
+from quorate.cli.import_export.saved_files import open_import_file
 
 ROWS = [{"sku": "a1", "city": "Köln"}, {"sku": "b2", "city": "Oslo"}]
 CSV = "sku,city\na1,Köln\nb2,Oslo\n"
@@ -49,7 +49,7 @@ DOCUMENTS = [
 def read(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
     if data is not None:
         path.write_bytes(data)
-    with open_saved(path, Layout(**layout)) as file:
+    with open_import_file(path, Layout(**layout)) as file:
         rows = open_rows(path, file, "sku", Layout(**layout))
         return [json.loads(row.values[0].data) if isinstance(row, Row) else row.line for row in rows]
 

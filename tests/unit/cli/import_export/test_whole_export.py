@@ -65,7 +65,7 @@ class SimulatedAccess:
 
     def export(self, patience_s: float = 0) -> dict[bytes, int]:
         out, access = io.BytesIO(), self
-        whole = exporter.WholeExport(access, b"b", out, RetryWindow(patience_s), lambda keys: None)  # type: ignore[arg-type]
+        whole = exporter.SnapshotExport(access, b"b", out, RetryWindow(patience_s), lambda keys: None)  # type: ignore[arg-type]
         keys = asyncio.run(whole.run())
         lines = [read_line(line) for line in out.getvalue().splitlines()]
         assert len(lines) == keys == len(dict(lines))

@@ -23,9 +23,9 @@ from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, ScriptedCluster, b
 def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """A fake terminal that gives the answers in the list."""
     answers: list[str] = []
-    monkeypatch.setattr(options, "check_answerable", lambda yes, as_json: None)
-    monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
-    monkeypatch.setattr("quorate.cli.membership.force.check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr(options, "check_can_confirm", lambda yes, as_json: None)
+    monkeypatch.setattr(changes, "check_can_confirm", lambda yes, as_json: None)
+    monkeypatch.setattr("quorate.cli.membership.force.check_can_confirm", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: answers.pop(0))
     return answers
 

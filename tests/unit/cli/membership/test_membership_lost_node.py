@@ -55,7 +55,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
         gone.stop()
         return "y"
 
-    monkeypatch.setattr(changes, "check_answerable", lambda yes, as_json: None)
+    monkeypatch.setattr(changes, "check_can_confirm", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", answer)
     assert call(cluster, "join", "n4") == 0
     assert cluster.commits == [b"p1"]

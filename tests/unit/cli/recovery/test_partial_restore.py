@@ -15,11 +15,11 @@ from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.cli.recovery import restore
 from quorate.cli.recovery.restore_checks import (
-    LeftOut,
-    PartialRestore,
+    PartialTransactionChecks,
+    SkippedBuckets,
     Sources,
-    check_deletes_are_known,
-    check_no_bucket_returns,
+    check_no_bucket_is_revived,
+    check_tombstones_are_kept,
 )
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
 from quorate.server.backups.parts import Backup, Part
@@ -46,7 +46,9 @@ def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **s
         for name, number in members.items()
     }
     backup = Backup("id", Path(), parts, {}, traces=traces)
-    PartialRestore(backup, b"", b"", LeftOut(metadata, state, resumes=False), accepted=False).check_backup()
+    PartialTransactionChecks(
+        backup, b"", b"", SkippedBuckets(metadata, state, resumes=False), accepted=False
+    ).check_backup()
 
 
 @pytest.mark.slow
@@ -78,13 +80,13 @@ def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
 
 def test_a_restore_of_a_bucket_with_transactions_fails_if_clients_overwrite_its_keys() -> None:
     backup, _ = backup_and_state(traces={b"bank": WRITTEN})
-    left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
-    whole = PartialRestore(backup, b"bank", b"copy", left_out, accepted=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
+    whole = PartialTransactionChecks(backup, b"bank", b"copy", left_out, accepted=False)
     assert whole.must_be_whole(b"bank") and not whole.must_be_whole(b"carts")
     whole.check_result(0)
     with pytest.raises(CallerError, match="half-applied in bucket 'copy'"):
         whole.check_result(1)
-    assert not PartialRestore(backup, b"bank", b"copy", left_out, accepted=True).must_be_whole(b"bank")
+    assert not PartialTransactionChecks(backup, b"bank", b"copy", left_out, accepted=True).must_be_whole(b"bank")
 
 
 def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombstones(
@@ -92,14 +94,14 @@ def test_a_merging_restore_is_refused_if_the_cluster_may_have_collected_tombston
 ) -> None:
     backup, state = backup_and_state()
     grace_s = state["grace_ms"] / 1000
-    check_deletes_are_known(backup, [state], True, grace_s - 1, lambda: True)
+    check_tombstones_are_kept(backup, [state], True, grace_s - 1, lambda: True)
     assert not capfd.readouterr().err
     freed = {**state, "freed": backup.newest.cluster().ring.version + 1}
     for found, now_s in ((state, grace_s + 1), (freed, 0)):
         with pytest.raises(CallerError, match="--accept-revived-keys"):
-            check_deletes_are_known(backup, [found], True, now_s, lambda: True)
-    check_deletes_are_known(backup, [state], False, grace_s + 1, lambda: True)
-    check_deletes_are_known(backup, [{**state, "cluster_id": "another"}], True, grace_s + 1, lambda: True)
+            check_tombstones_are_kept(backup, [found], True, now_s, lambda: True)
+    check_tombstones_are_kept(backup, [state], False, grace_s + 1, lambda: True)
+    check_tombstones_are_kept(backup, [{**state, "cluster_id": "another"}], True, grace_s + 1, lambda: True)
     assert capfd.readouterr().err.count("may return") == 2
 
 
@@ -110,7 +112,7 @@ def test_merging_an_old_backup_into_another_cluster_is_refused_after_tombstones_
 
     def check_merge(has_keys: bool) -> None:
         state = cluster.call(lambda reply: cluster.nodes[1].begin_restore(b"", 0, reply)).document
-        check_deletes_are_known(backup, [{**state, "cluster_id": "another"}], True, 10**6, lambda: has_keys)
+        check_tombstones_are_kept(backup, [{**state, "cluster_id": "another"}], True, 10**6, lambda: has_keys)
 
     cluster.put(1, b"k", b"v")
     cluster.world.run(60_000)
@@ -124,17 +126,17 @@ def test_merging_an_old_backup_into_another_cluster_is_refused_after_tombstones_
 
 def test_a_resumed_merging_restore_revives_no_deleted_bucket() -> None:
     backup, state = backup_and_state(buckets={b"carts", b"kept"})
-    check_no_bucket_returns(backup, state, b"")
+    check_no_bucket_is_revived(backup, state, b"")
     deleted = {**state, "live": {"": 0, b"carts".hex(): 7, b"later".hex(): 8}}
-    check_no_bucket_returns(backup, deleted, b"kept")
-    check_no_bucket_returns(backup, {**deleted, "cluster_id": "another"}, b"")
-    check_no_bucket_returns(backup, {**deleted, "read_only": [b"carts".hex()]}, b"")
+    check_no_bucket_is_revived(backup, deleted, b"kept")
+    check_no_bucket_is_revived(backup, {**deleted, "cluster_id": "another"}, b"")
+    check_no_bucket_is_revived(backup, {**deleted, "read_only": [b"carts".hex()]}, b"")
     for bucket in (b"", b"carts"):
         with pytest.raises(CallerError, match=r"to bucket 'carts', .* --accept-revived-keys"):
-            check_no_bucket_returns(backup, deleted, bucket)
+            check_no_bucket_is_revived(backup, deleted, bucket)
     backup.buckets = {b"%d" % number for number in range(BUCKETS_LISTED_MAX)}
     with pytest.raises(CallerError, match="'carts'"):
-        check_no_bucket_returns(backup, deleted, b"")
+        check_no_bucket_is_revived(backup, deleted, b"")
 
 
 @pytest.mark.parametrize("incomplete", [False, True])
@@ -143,8 +145,8 @@ def test_a_record_that_is_too_large_fails_the_restore(
 ) -> None:
     monkeypatch.setattr(restore, "RESTORE_RECORD_BYTES_MAX", 100)
     backup, _ = backup_and_state()
-    left_out = LeftOut(backup.newest.cluster(), {}, resumes=False)
-    whole = PartialRestore(backup, b"", b"", left_out, accepted=False)
+    left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
+    whole = PartialTransactionChecks(backup, b"", b"", left_out, accepted=False)
     job = SimpleNamespace(
         backup=backup, target=b"", left_out=left_out, sources=Sources(backup, []), whole=whole, incomplete=incomplete
     )

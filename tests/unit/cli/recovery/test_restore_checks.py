@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from quorate.cli.recovery.restore_checks import LeftOut
+from quorate.cli.recovery.restore_checks import SkippedBuckets
 from quorate.metadata.bucket_epochs import wildcard
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -15,5 +15,5 @@ def test_a_merging_restore_skips_buckets_that_were_flushed_after_the_backup():
     backed_up = node.view.metadata
     cluster.call(partial(node.flush_buckets, [wildcard(b"app")], spared=[b"app-kept"]))
     state = cluster.call(partial(node.begin_restore, b"", 0)).document
-    left_out = LeftOut(backed_up, state, resumes=False)
+    left_out = SkippedBuckets(backed_up, state, resumes=False)
     assert list(filter(left_out.is_replaced, [b"app", b"apple", b"app-kept", b"other"])) == [b"app", b"apple"]

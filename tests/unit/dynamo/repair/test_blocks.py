@@ -186,7 +186,7 @@ def _deadline_passes(cluster: SmallCluster) -> None:
     cluster.ports[1].frozen_ms -= 1_000
 
 
-def _turns_out_old(cluster: SmallCluster) -> None:
+def _hold_back_partition(cluster: SmallCluster) -> None:
     cluster.nodes[1].bootstrap.held_back[stored_key(cluster, b"k")[1]] = True
 
 
@@ -194,7 +194,7 @@ def _disk_fails(cluster: SmallCluster) -> None:
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
 
 
-@pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _turns_out_old, _disk_fails])
+@pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _hold_back_partition, _disk_fails])
 def test_a_queued_block_of_records_is_refused_if_the_node_can_no_longer_accept_it(
     event: Callable[[SmallCluster], None],
 ) -> None:

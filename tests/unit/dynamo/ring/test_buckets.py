@@ -12,7 +12,7 @@ from quorate.dynamo.ring.buckets import (
     BucketTable,
     default_properties,
 )
-from quorate_testing.sim.cluster.cluster import table_with
+from quorate_testing.sim.cluster.cluster import bucket_table_with_defaults
 
 
 def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
@@ -69,7 +69,7 @@ def test_invalid_properties_are_refused(bucket: bytes, changes: dict[str, str], 
 
 def test_explicit_defaults_do_not_change_with_the_cluster() -> None:
     wanted = BucketProperties(n=1, r=1, w=1, strict=True)
-    assert table_with(wanted).properties(b"any") == wanted
+    assert bucket_table_with_defaults(wanted).properties(b"any") == wanted
 
 
 def test_a_conflicts_none_bucket_does_not_inherit_a_default_of_w_each() -> None:

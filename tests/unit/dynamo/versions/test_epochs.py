@@ -84,12 +84,12 @@ def test_epochs_of_another_cluster_are_skipped_without_blocking_writes() -> None
     known = epoch_of(epochs.mint()) + 10**9
     held = store.engine.held_syncs = []
     done: list[bool] = []
-    epochs.pass_over(known, lambda: done.append(True))
+    epochs.skip_epochs_past(known, lambda: done.append(True))
     assert epoch_of(epochs.mint()) < known and done == []
     held.pop()(None)
     first = epoch_of(epochs.mint())
     assert first > known and done == [True]
-    epochs.pass_over(0, lambda: done.append(True))
+    epochs.skip_epochs_past(0, lambda: done.append(True))
     held.pop()(None)
     assert epoch_of(epochs.mint()) > first + epochs_module.EPOCHS_PER_BLOCK - 2, "never one that may have been used"
     store.engine.held_syncs = None

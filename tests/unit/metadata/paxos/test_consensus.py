@@ -68,10 +68,10 @@ def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
     held = node.learn(two)
     assert node.ring == two
     assert node.confirmed == one
-    assert node.news_for(one.id) is None
+    assert node.ring_if_newer_than(one.id) is None
     assert save(held) is Verdict.ADOPTED
-    assert node.confirmed == two == node.news_for(one.id)
-    assert node.news_for(two.id) is None
+    assert node.confirmed == two == node.ring_if_newer_than(one.id)
+    assert node.ring_if_newer_than(two.id) is None
 
 
 def test_learning_a_ring_twice_waits_until_it_is_durable_and_writes_it_once() -> None:
@@ -344,9 +344,9 @@ def test_a_forced_ring_outranks_others_and_is_served_once_it_is_durable() -> Non
     node = chain(1, ring(4))
     forced = ring(5, (1,), forced=1)
     held = node.force(forced)
-    assert node.news_for(ring(4).id) is None
+    assert node.ring_if_newer_than(ring(4).id) is None
     assert save(held) == rc.Announcement(forced)
-    assert node.news_for(ring(99).id) == forced
+    assert node.ring_if_newer_than(ring(99).id) == forced
     assert decide({1: node}, 1, ring(6, (1, 7), forced=1)).position == (1, 6)
     assert save(node.learn(ring(99))) is Verdict.OLDER
     for wrong in (ring(6, forced=1), ring(5, forced=2), ring(6, (), forced=2)):

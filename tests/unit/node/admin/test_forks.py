@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
-from quorate.metadata.contents import PAST_MAX, encode_successor, leaves_out, of_value, to_value
+from quorate.metadata.contents import PAST_MAX, encode_successor, is_known_fork_of, of_value, to_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.admin.forks import lost_settings
 from tests.unit.small_cluster import SmallCluster, founding
@@ -49,7 +49,7 @@ def test_a_ring_lists_its_ancestors() -> None:
     third, other = ring_after(second, b"b"), ring_after(first, b"c")
 
     def left_out(ring: RingValue, older: RingValue) -> bool:
-        return leaves_out(of_value(ring).past, ring, older)
+        return is_known_fork_of(of_value(ring).past, ring, older)
 
     assert left_out(third, other)
     assert not any(left_out(third, older) for older in (first, second, third))

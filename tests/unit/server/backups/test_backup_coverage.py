@@ -11,7 +11,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
-from quorate.server.backups.service import _Written
+from quorate.server.backups.service import _PartState
 from tests.unit.server.backups.backup_nodes import IDS, metadata
 from tests.unit.small_cluster import SmallCluster
 
@@ -86,10 +86,10 @@ def test_a_backup_part_records_that_its_node_was_receiving_hints() -> None:
     assert cluster.hints()
     cluster.join(1)
     cluster.world.run(2)
-    parts = [_Written("", IDS[0], node, regional=False) for node in cluster.nodes.values()]
+    parts = [_PartState("", IDS[0], node, regional=False) for node in cluster.nodes.values()]
     assert [part.receives_hints for part in parts] == [True, False, False, False]
     cluster.world.run(10_000)
-    assert not _Written("", IDS[0], cluster.nodes[1], regional=False).receives_hints
+    assert not _PartState("", IDS[0], cluster.nodes[1], regional=False).receives_hints
 
 
 def test_a_regional_backup_covers_all_writes_that_the_region_acknowledged() -> None:

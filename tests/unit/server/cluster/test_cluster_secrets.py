@@ -9,7 +9,7 @@ from quorate.base.errors import PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
-from quorate.metadata.contents import ClusterMetadata, of_another_cluster, of_value, to_value, without_secrets
+from quorate.metadata.contents import ClusterMetadata, as_detached_cluster, of_value, to_value, without_secrets
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.secrets import ClusterSecret, id_of_key
@@ -44,8 +44,8 @@ def test_a_ring_holds_at_most_two_secrets() -> None:
 
 
 def test_detached_clones_of_a_cluster_derive_different_secrets_from_the_old_ones() -> None:
-    copies = [of_value(of_another_cluster(ring_with(OLD), "e" * 32, {})).secrets for _ in range(2)]
-    elsewhere = of_value(of_another_cluster(ring_with(OLD), "f" * 32, {})).secrets
+    copies = [of_value(as_detached_cluster(ring_with(OLD), "e" * 32, {})).secrets for _ in range(2)]
+    elsewhere = of_value(as_detached_cluster(ring_with(OLD), "f" * 32, {})).secrets
     assert copies[0] == copies[1] != elsewhere
     assert {OLD.secret, OLD.membership_key}.isdisjoint({copies[0][0].secret, copies[0][0].membership_key})
 

@@ -43,8 +43,8 @@ from quorate.replica.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
 from quorate.server.cluster import upgrading
 from quorate.server.cluster.cluster_file import (
+    copy_secrets_into,
     found_cluster,
-    keep_secret,
     read_cluster_file,
     stored_cluster_file,
     write_cluster_file,
@@ -210,7 +210,9 @@ def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured
     upgrade(path, secret="ef" * 16)
     if rotated:
         file = path / "cluster.json"
-        keep_secret(file, msgspec.structs.replace(read_cluster_file(file), secret="01" * 16, membership_key="02" * 32))
+        copy_secrets_into(
+            file, msgspec.structs.replace(read_cluster_file(file), secret="01" * 16, membership_key="02" * 32)
+        )
     before = files_of(path)
     upgrade(path, secret="cd" * 16 if rotated else "")
     assert files_of(path) == before
@@ -219,7 +221,7 @@ def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured
 def test_a_secret_rotation_updates_the_cluster_file_of_an_upgraded_cluster(tmp_path):
     shared = format_1.directory(tmp_path / "n1", CONTENT) / "cluster.json"
     rotated = msgspec.structs.replace(read_cluster_file(shared), secret="01" * 16, membership_key="02" * 32)
-    keep_secret(shared, rotated)
+    copy_secrets_into(shared, rotated)
     assert of_value(read_cluster_file(shared).founding()).secrets[0].membership_key == "02" * 32
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.own_addresses import own_entry, settle_addresses
+from quorate.server.settings.own_addresses import own_entry, with_derived_addresses
 
 ELSEWHERE = "198.51.100.7:7601"
 """A documentation address (RFC 5737): no machine has it."""
@@ -67,8 +67,8 @@ def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error
 ) -> None:
     settings = configuration(*peers, **more)
     with pytest.raises(StartupError, match=words):
-        settle_addresses(settings, is_new=True)
-    assert settle_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
+        with_derived_addresses(settings, is_new=True)
+    assert with_derived_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_a_nodes_addresses_are_derived_from_its_list_entry(
     entry: str, more: dict[str, Any], addresses: list[str]
 ) -> None:
     """A host name may resolve to any address, locally or on other machines, so the node listens on all addresses."""
-    settled = settle_addresses(configuration(entry, "db2:7601", **more), is_new=True)
+    settled = with_derived_addresses(configuration(entry, "db2:7601", **more), is_new=True)
     names = [f"{what}_{kind}" for what in ("peer", "client", "http") for kind in ("listen", "advertise")]
     found = [getattr(settled, name) for name in names]
     found[1] = found[1] or found[0]
@@ -103,13 +103,13 @@ def test_a_nodes_addresses_are_derived_from_its_list_entry(
 def test_a_new_node_uses_the_address_from_which_it_reaches_the_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.server.settings.own_addresses._source_address", {"198.51.100.2": "198.51.100.9"}.get)
     settings = NodeConfiguration(join=["unknown:7601", "db2:7601"])
-    settled = settle_addresses(settings, is_new=True)
+    settled = with_derived_addresses(settings, is_new=True)
     assert (settled.peer_listen, settled.client_listen) == ("198.51.100.9:7601", "198.51.100.9:7401")
-    assert settle_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
+    assert with_derived_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
     given = NodeConfiguration(join=["db2:7601"], client_listen="127.0.0.1:7401", peer_listen="127.0.0.1:7601")
-    assert settle_addresses(given, is_new=True) == given
+    assert with_derived_addresses(given, is_new=True) == given
     open_to_all = NodeConfiguration(join=["db2:7601"], http_listen="0.0.0.0:7501", client_listen="0.0.0.0:7402")
-    settled = settle_addresses(open_to_all, is_new=True)
+    settled = with_derived_addresses(open_to_all, is_new=True)
     assert (settled.http_advertise, settled.client_advertise) == ("198.51.100.9:7501", "198.51.100.9:7402")
     local = NodeConfiguration(join=["127.0.0.1:7601"])
-    assert settle_addresses(local, is_new=True) == local
+    assert with_derived_addresses(local, is_new=True) == local

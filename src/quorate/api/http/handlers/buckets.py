@@ -8,12 +8,12 @@ from typing import Annotated, Literal
 import msgspec
 from aiohttp import web
 
-from quorate.api.bucket_sizes import readable_sizes
+from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.http.bodies import read_document
 from quorate.api.http.call import Call, answer_of, ask, json_answer
 from quorate.api.http.documents import Name, RangeEntry, Seconds, name_of
 from quorate.api.http.handlers.siblings import documents_of
-from quorate.api.http.problems import Problem, of_failure
+from quorate.api.http.problems import Problem, problem_of_failure
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_tag
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
@@ -114,10 +114,10 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     store, cursor = call.store, call.options.get("cursor", "")
     page: SizesPage | Failure = SizesPage([], "")
     if not call.options.get("configured"):
-        page = await answer_of(readable_sizes, store, call.account, SizesRequest(cursor=cursor))
+        page = await answer_of(permitted_bucket_sizes, store, call.account, SizesRequest(cursor=cursor))
     if isinstance(page, Failure):
         if cursor:
-            raise of_failure(page, "bad-request")
+            raise problem_of_failure(page, "bad-request")
         page = SizesPage([], "", complete=False)  # This node can still list the buckets that have properties.
     sizes: dict[bytes, dict[str, int]] = {
         name: {} for name in store.buckets() if call.account.reads(name) and not cursor
@@ -139,7 +139,9 @@ async def delete_bucket(call: Call) -> web.StreamResponse:
 
 async def get_bucket(call: Call) -> web.StreamResponse:
     bucket = call.path["bucket"]
-    return json_answer(BucketDocument(name_of(bucket), *_now_and_after(call, bucket), _may_write(call, bucket)))
+    return json_answer(
+        BucketDocument(name_of(bucket), *_current_and_pending_properties(call, bucket), _may_write(call, bucket))
+    )
 
 
 async def put_bucket(call: Call) -> web.StreamResponse:
@@ -148,7 +150,7 @@ async def put_bucket(call: Call) -> web.StreamResponse:
 
 
 async def get_defaults(call: Call) -> web.StreamResponse:
-    return json_answer(DefaultsDocument(*_now_and_after(call, DEFAULTS)))
+    return json_answer(DefaultsDocument(*_current_and_pending_properties(call, DEFAULTS)))
 
 
 async def put_defaults(call: Call) -> web.StreamResponse:
@@ -209,7 +211,9 @@ def _may_write(call: Call, bucket: bytes) -> bool | msgspec.UnsetType:
     return msgspec.UNSET if call.account.writes(bucket) else False
 
 
-def _now_and_after(call: Call, bucket: bytes) -> tuple[BucketProperties, QuorumDocument | msgspec.UnsetType]:
+def _current_and_pending_properties(
+    call: Call, bucket: bytes
+) -> tuple[BucketProperties, QuorumDocument | msgspec.UnsetType]:
     now, after = call.store.bucket_properties(bucket), call.store.bucket_properties(bucket, after=True)
     if now == after:
         return now, msgspec.UNSET

@@ -28,7 +28,7 @@ from quorate.dynamo.versions.record import Context
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import encode_context
 
-_NO_BODY_MAX = 64 * 1024
+_DELETE_BODY_BYTES_MAX = 64 * 1024
 """The size limit for the body of a DELETE, which is read and discarded."""
 
 
@@ -47,7 +47,7 @@ async def put_value(call: Call) -> web.StreamResponse:
 async def delete_value(call: Call) -> web.StreamResponse:
     conditional = is_conditional(call)
     if call.request.body_exists:
-        await read_body(call, _NO_BODY_MAX)
+        await read_body(call, _DELETE_BODY_BYTES_MAX)
     operation = call.options.get("Quorate-Operation", 0)
     return await _put(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
 

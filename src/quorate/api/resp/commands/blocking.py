@@ -38,7 +38,7 @@ def _timeout_ms(text: bytes) -> float:
     return 1000 * min(timeout_s, _TIMEOUT_S_MAX)
 
 
-def _is_last(text: bytes, kind: bytes) -> bool:
+def _parse_pop_end(text: bytes, kind: bytes) -> bool:
     first, last = _ENDS[kind]
     if text.upper() not in (first, last):
         raise CallerError(f"syntax error; expected {first.decode()} or {last.decode()}")
@@ -92,7 +92,7 @@ def _parse_multi_pop(call: Call, arguments: list[bytes], kind: bytes) -> Request
     at = 1 + _positive(arguments[0], "numkeys")
     if at >= len(arguments):
         raise CallerError("syntax error; fewer keys were given than numkeys specifies")
-    last, options = _is_last(arguments[at], kind), arguments[at + 1 :]
+    last, options = _parse_pop_end(arguments[at], kind), arguments[at + 1 :]
     counted = len(options) > 1 and options[0].upper() == b"COUNT"
     count = _positive(options[1], "count") if counted else 1
     if len(options) != 2 * counted:
@@ -121,7 +121,7 @@ async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
 
 def _move(call: Call, arguments: list[bytes]) -> Request:
     """BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout, or BRPOPLPUSH source destination timeout"""
-    from_last, to_last = [_is_last(text, LIST) for text in arguments[3:-1]] or (True, False)
+    from_last, to_last = [_parse_pop_end(text, LIST) for text in arguments[3:-1]] or (True, False)
     source, target = call.key(arguments[1]), call.key(arguments[2])
     take = queues.Take([source], LIST, from_last, 1, target, to_last)
     return popping(take, lambda moved: replies.bulk(moved.value), _timeout_ms(arguments[-1]))

@@ -151,7 +151,7 @@ async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
     return await _reply(call, arguments[0], arguments[2], options, arguments[1])
 
 
-def _by_radius(name: str, center: bytes, may_store: bool) -> Command:
+def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
     """Define a variant of GEORADIUS. It takes the values of GEOSEARCH's options `center` and BYRADIUS by position."""
     start = 4 + _AREAS[center]
 
@@ -177,8 +177,8 @@ COMMANDS = [
     on_key("geodist", geodist, 4, ANY_NUMBER, "The distance between two members", READ, _GROUP),
     on_key("geosearch", geosearch, 7, ANY_NUMBER, "Members within a circle or box", READ, _GROUP),
     on_keys("geosearchstore", geosearchstore, 8, ANY_NUMBER, "Store the result of GEOSEARCH", WRITE, _GROUP, (1, 2, 1)),
-    _by_radius("georadius", b"FROMLONLAT", may_store=True),
-    _by_radius("georadius_ro", b"FROMLONLAT", may_store=False),
-    _by_radius("georadiusbymember", b"FROMMEMBER", may_store=True),
-    _by_radius("georadiusbymember_ro", b"FROMMEMBER", may_store=False),
+    _georadius_command("georadius", b"FROMLONLAT", may_store=True),
+    _georadius_command("georadius_ro", b"FROMLONLAT", may_store=False),
+    _georadius_command("georadiusbymember", b"FROMMEMBER", may_store=True),
+    _georadius_command("georadiusbymember_ro", b"FROMMEMBER", may_store=False),
 ]

@@ -96,7 +96,7 @@ async def hvals(call: Call, arguments: list[bytes]) -> bytes:
     return await long_replies.array(call, items, lambda item: replies.bulk(item[1]))
 
 
-def _with_fields(
+def _parse_options_and_fields(
     arguments: list[bytes], start: int, *choices: dict[bytes, Convert], width: int = 1
 ) -> tuple[dict[bytes, Any], list[bytes]]:
     """Parse `[option …] FIELDS count field …`, with at most one option from each of `choices`."""
@@ -136,7 +136,7 @@ def _expire(unit: bytes) -> DataCommand:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         time = {unit: _TIMES[unit](arguments[2])}
-        conditions, names = _with_fields(arguments, 3, dict.fromkeys(_CONDITIONS, flag))
+        conditions, names = _parse_options_and_fields(arguments, 3, dict.fromkeys(_CONDITIONS, flag))
 
         def editor(fields: Fields, now_ms: int) -> Iterator[int]:
             expiry_ms = _expiry(arguments[0], time, now_ms)
@@ -155,7 +155,7 @@ def _expire(unit: bytes) -> DataCommand:
 
 
 async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
-    _, names = _with_fields(arguments, 2)
+    _, names = _parse_options_and_fields(arguments, 2)
 
     def editor(fields: Fields, now_ms: int) -> Iterator[int]:
         for name in names:
@@ -168,9 +168,9 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
     return await long_replies.array(call, results, replies.integer)
 
 
-def _showing_ttl(unit: bytes) -> DataCommand:
+def _field_ttl_command(unit: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        _, names = _with_fields(arguments, 2)
+        _, names = _parse_options_and_fields(arguments, 2)
         fields = await hashes.with_ttls(call, call.key(arguments[1]), names)
         since_ms = 0 if unit.endswith(b"AT") else call.now_ms()
 
@@ -186,7 +186,7 @@ def _showing_ttl(unit: bytes) -> DataCommand:
 
 async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …"""
-    options, names = _with_fields(arguments, 2, {**_TIMES, b"PERSIST": flag})
+    options, names = _parse_options_and_fields(arguments, 2, {**_TIMES, b"PERSIST": flag})
 
     def editor(fields: Fields, now_ms: int) -> Iterator[bytes | None]:
         expiry_ms = _expiry(arguments[0], options, now_ms)
@@ -200,7 +200,7 @@ async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
-    _, names = _with_fields(arguments, 2)
+    _, names = _parse_options_and_fields(arguments, 2)
 
     def editor(fields: Fields, _: int) -> Iterator[bytes | None]:
         return (fields.pop(name).value if name in fields else None for name in names)
@@ -210,7 +210,9 @@ async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
 
 async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …"""
-    options, words = _with_fields(arguments, 2, {**_TIMES, b"KEEPTTL": flag}, {b"FNX": flag, b"FXX": flag}, width=2)
+    options, words = _parse_options_and_fields(
+        arguments, 2, {**_TIMES, b"KEEPTTL": flag}, {b"FNX": flag, b"FXX": flag}, width=2
+    )
     names = words[::2]
 
     def editor(fields: Fields, now_ms: int) -> Iterator[int]:
@@ -252,10 +254,12 @@ COMMANDS = [
     on_key("hexpireat", _expire(b"EXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix seconds", WRITE, _GROUP),
     on_key("hpexpireat", _expire(b"PXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix ms", WRITE, _GROUP),
     on_key("hpersist", hpersist, 5, ANY_NUMBER, "Remove the TTL of fields", WRITE, _GROUP),
-    on_key("httl", _showing_ttl(b"EX"), 5, ANY_NUMBER, "Seconds until fields expire", READ, _GROUP),
-    on_key("hpttl", _showing_ttl(b"PX"), 5, ANY_NUMBER, "Milliseconds until fields expire", READ, _GROUP),
-    on_key("hexpiretime", _showing_ttl(b"EXAT"), 5, ANY_NUMBER, "Unix seconds at which fields expire", READ, _GROUP),
-    on_key("hpexpiretime", _showing_ttl(b"PXAT"), 5, ANY_NUMBER, "Unix ms at which fields expire", READ, _GROUP),
+    on_key("httl", _field_ttl_command(b"EX"), 5, ANY_NUMBER, "Seconds until fields expire", READ, _GROUP),
+    on_key("hpttl", _field_ttl_command(b"PX"), 5, ANY_NUMBER, "Milliseconds until fields expire", READ, _GROUP),
+    on_key(
+        "hexpiretime", _field_ttl_command(b"EXAT"), 5, ANY_NUMBER, "Unix seconds at which fields expire", READ, _GROUP
+    ),
+    on_key("hpexpiretime", _field_ttl_command(b"PXAT"), 5, ANY_NUMBER, "Unix ms at which fields expire", READ, _GROUP),
     on_key("hgetex", hgetex, 5, ANY_NUMBER, "Get fields, and change their TTL", WRITE, _GROUP),
     on_key("hsetex", hsetex, 6, ANY_NUMBER, "Set fields with a TTL", WRITE, _GROUP),
     on_key("hgetdel", hgetdel, 5, ANY_NUMBER, "Get fields, and remove them", WRITE, _GROUP),

@@ -50,7 +50,7 @@ async def pop(call: Call, arguments: list[bytes], left: bool) -> bytes:
     key = call.key(arguments[1])
     if not count:
         return replies.bulks([]) if await lists.length(call, key) else replies.null_array(call.resp3)
-    taken = await pops.from_first(call, [key], LIST, not left, count)
+    taken = await pops.pop_from_first_nonempty(call, [key], LIST, not left, count)
     if not counted:
         return replies.optional(taken.values[0] if taken else None, call.resp3)
     return replies.null_array(call.resp3) if taken is None else replies.bulks(list(taken.values))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import announce_put, repeat_if_unprepared
+from quorate.api.resp.call import announce_put, retry_after_temporary_failure
 from quorate.api.resp.command import Handler
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.single_requests import get_in_sequence, put_in_sequence
@@ -55,7 +55,7 @@ class PendingSet(PendingReply):
         if isinstance(result, PutResult):
             self.fill(replies.OK)
         else:
-            repeat_if_unprepared(self, self.request, result, self.on_last_result)
+            retry_after_temporary_failure(self, self.request, result, self.on_last_result)
 
     def on_last_result(self, result: PutResult | Failure) -> None:
         self.fill(replies.OK if isinstance(result, PutResult) else replies.failure(result))
@@ -75,7 +75,7 @@ class PendingChange(PendingReply):
         if isinstance(result, PutResult):
             self.on_last_result(result)
         else:
-            repeat_if_unprepared(self, self.request, result, self.on_last_result)
+            retry_after_temporary_failure(self, self.request, result, self.on_last_result)
 
     def on_last_result(self, result: PutResult | Failure) -> None:
         if not isinstance(result, PutResult):

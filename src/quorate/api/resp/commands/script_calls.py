@@ -124,7 +124,7 @@ class ScriptCalls:
             call.selected = database_number(arguments[1])
             return replies.OK
         if command.run is not None and not command.first_key:
-            return self._read_outside(command.run, arguments)
+            return self._read_outside_transaction(command.run, arguments)
         if "noscript" in command.flags:
             return replies.error("ERR", "This Redis command is not allowed from script")
         if self._read_only and ("write" in command.flags or name in _PUBLISH_COMMANDS):
@@ -149,7 +149,7 @@ class ScriptCalls:
         session = self._lookahead.session_for(self._call, keys)
         return _RERUN_SCRIPT if session is None else await execute(session, command, arguments)
 
-    def _read_outside(self, run: DataCommand, arguments: list[bytes]) -> bytes:
+    def _read_outside_transaction(self, run: DataCommand, arguments: list[bytes]) -> bytes:
         """Return the reply to a command without keys, such as SCAN.
 
         Such a command cannot run on the transaction's copies of keys. So it runs against the store between two runs of

@@ -19,7 +19,7 @@ from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
 from quorate.api.resp.options import flag, integer_amount, parse_options
-from quorate.api.resp.pops import until_known
+from quorate.api.resp.pops import run_until_outcome_known
 from quorate.api.resp.scripting import libraries
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
@@ -69,7 +69,9 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
                 return MISSING
             only_reads = read_only or b"no-writes" in flags_of(source)
         there = partial(_at_leader, keys, digest, arguments, only_reads)
-        return await until_known(call, keys, _ScriptRuns(digest, source, invocation, only_reads).run, there=there)
+        return await run_until_outcome_known(
+            call, keys, _ScriptRuns(digest, source, invocation, only_reads).run, there=there
+        )
 
     flags = (*(READ if read_only else WRITE), "noscript")
     return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
@@ -196,7 +198,7 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"RESTORE" and rest and len(options) <= 2 and set(options[1:]).issubset(_POLICIES):
         await _load_libraries(call, _library_sources_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
-        await stored.change(call, partial(_without_library, rest[0], _may_be_repeat(call)))
+        await stored.change(call, partial(_without_library, rest[0], _may_be_applied_already(call)))
     elif action == b"FLUSH" and options in ([], [b"ASYNC"], [b"SYNC"]):
         await stored.change(call, None)
     else:
@@ -213,7 +215,7 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
 
     def change(present: Sequence[Library]) -> list[Library]:
         for one in present if policy == b"APPEND" else ():
-            if one.name in new and not (one == new[one.name] and _may_be_repeat(call)):
+            if one.name in new and not (one == new[one.name] and _may_be_applied_already(call)):
                 raise CallerError(f"Library '{one.name}' already exists")
         return [*[one for one in present if policy != b"FLUSH" and one.name not in new], *new.values()]
 
@@ -221,7 +223,7 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
     return list(new.values())
 
 
-def _may_be_repeat(call: Call) -> bool:
+def _may_be_applied_already(call: Call) -> bool:
     """True if another node may already have applied this change of libraries: cluster clients send it to every node."""
     server = call.connection.server
     return not server.as_redis and len(server.store.ring().members) > 1

@@ -39,7 +39,9 @@ async def smismember(call: Call, arguments: list[bytes]) -> bytes:
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
     count = count_of(arguments, 0)
-    found = await pops.from_first(call, [call.key(arguments[1])], SET, False, 1 if count is None else count)
+    found = await pops.pop_from_first_nonempty(
+        call, [call.key(arguments[1])], SET, False, 1 if count is None else count
+    )
     taken = found.values if found else ()
     if count is None:
         return replies.optional(taken[0] if taken else None, call.resp3)

@@ -26,7 +26,7 @@ from quorate.base.errors import CallerError
 from quorate.base.numbers import number_of
 from quorate.data import slices
 from quorate.data.failures import Failed
-from quorate.data.keys import require_lasting_kind
+from quorate.data.keys import refuse_during_conversion
 from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator
 from quorate.values.collections.sorted_sets import Entry, Place
@@ -142,7 +142,7 @@ async def zpop(call: Call, arguments: list[bytes], highest: bool = False) -> byt
     """ZPOPMIN or ZPOPMAX key [count]"""
     counted = len(arguments) == 3
     count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
-    taken = await pops.from_first(call, [call.key(arguments[1])], SORTED_SET, highest, count)
+    taken = await pops.pop_from_first_nonempty(call, [call.key(arguments[1])], SORTED_SET, highest, count)
     entries = list(taken.entries if taken else ())
     if counted:
         return await _members_reply(call, entries, True)
@@ -160,10 +160,10 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
     keys = [call.key(name) for name in names]
     is_whole = call.spans(keys)
     if not is_whole and len(keys) > 1:
-        require_lasting_kind(call.store, keys)
+        refuse_during_conversion(call.store, keys)
     for part in [keys] if is_whole else [[key] for key in keys]:
         try:
-            taken = await pops.from_first(call, part, SORTED_SET, end == b"MAX", count)
+            taken = await pops.pop_from_first_nonempty(call, part, SORTED_SET, end == b"MAX", count)
         except Failed as error:
             if not error.failure.taken:
                 raise
@@ -181,13 +181,13 @@ def _signed(text: bytes) -> int:
     return integer(text, "a rank", -INTEGER_MAX - 1, INTEGER_MAX)
 
 
-def _score_place(text: bytes, high: bool) -> Place:
+def _parse_score_bound(text: bytes, high: bool) -> Place:
     """Parse the low or `high` bound of a range of scores. `5` is inclusive, and `(5` is exclusive."""
     exclusive = text.startswith(b"(")
     return Place(parse_score(text[1:] if exclusive else text, "min or max is not a float"), exclusive != high)
 
 
-def _name_place(text: bytes, high: bool) -> Place:
+def _parse_lex_bound(text: bytes, high: bool) -> Place:
     """Parse a bound of a range of names. `[a` is inclusive, `(a` is exclusive, and `-` and `+` are unbounded."""
     if text == b"-":
         return Place(b"", after=False)
@@ -227,7 +227,7 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
     if not (by_score or by_name):
         return sorted_sets.ByRank(_signed(first), _signed(last), reverse), _WITH_SCORES in options
     low, high = (last, first) if reverse else (first, last)
-    place = _name_place if by_name else _score_place
+    place = _parse_lex_bound if by_name else _parse_score_bound
     chosen = sorted_sets.Between(place(low, False), place(high, True), by_name, reverse, offset, limit)
     return chosen, _WITH_SCORES in options
 
@@ -265,7 +265,7 @@ async def zrangestore(call: Call, arguments: list[bytes]) -> bytes:
 
 
 _ALL: Final = (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT, _WITH_SCORES)
-_OF_SCORES: Final = (_LIMIT, _WITH_SCORES)
+_SCORE_RANGE_OPTIONS: Final = (_LIMIT, _WITH_SCORES)
 
 
 # Combinations.
@@ -341,8 +341,13 @@ COMMANDS = [
     on_keys("zmpop", zmpop, 4, _ANY, "Take members of the first sorted set that has any", WRITE, _GROUP, (2, 2, 1), 1),
     _reader("zrange", "Members in a range of ranks, scores or names", _ALL),
     _reader("zrevrange", "Members in a range of ranks, the highest first", (_WITH_SCORES,), (_REVERSE,)),
-    _reader("zrangebyscore", "Members in a range of scores", _OF_SCORES, (_BY_SCORE,)),
-    _reader("zrevrangebyscore", "Members in a range of scores, the highest first", _OF_SCORES, (_BY_SCORE, _REVERSE)),
+    _reader("zrangebyscore", "Members in a range of scores", _SCORE_RANGE_OPTIONS, (_BY_SCORE,)),
+    _reader(
+        "zrevrangebyscore",
+        "Members in a range of scores, the highest first",
+        _SCORE_RANGE_OPTIONS,
+        (_BY_SCORE, _REVERSE),
+    ),
     _reader("zrangebylex", "Members in a range of names", (_LIMIT,), (_BY_NAME,)),
     _reader("zrevrangebylex", "Members in a range of names, the last first", (_LIMIT,), (_BY_NAME, _REVERSE)),
     on_key("zcount", _count_range(_BY_SCORE), 4, 4, "How many members have a score in this range", READ, _GROUP),

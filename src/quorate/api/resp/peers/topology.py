@@ -22,7 +22,7 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.preference import PreferenceLists
 from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.ring.schemes import placed_like
+from quorate.dynamo.ring.schemes import placement_partition
 from quorate.dynamo.ring.transition import StagedRing
 from quorate.interface.store import Store
 from quorate.metadata.contents import read_ring
@@ -91,7 +91,7 @@ class Topology:
         return self._lists[1]
 
     def _candidates(self, ring: Ring, bucket: BucketProperties) -> list[Member]:
-        replicas = self._lists_of(ring).of(placed_like(bucket.pin, 0, ring.partitions), bucket.n).replicas
+        replicas = self._lists_of(ring).of(placement_partition(bucket.pin, 0, ring.partitions), bucket.n).replicas
         members = {member.number: member for member in ring.members}
         leaders = [members.pop(number) for number in in_leader_order(tuple(sorted(replicas)))]
         return leaders + list(members.values())
@@ -102,7 +102,7 @@ class Topology:
         slots_each = SLOTS // ring.partitions
         ranges: list[SlotRange] = []
         for partition in range(ring.partitions):
-            preference = lists.of(placed_like(bucket.pin, partition, ring.partitions), bucket.n)
+            preference = lists.of(placement_partition(bucket.pin, partition, ring.partitions), bucket.n)
             candidates = preference.replicas + preference.fallbacks
             number = next((member for member in candidates if member in reachable), candidates[0])
             first = partition * slots_each

@@ -27,7 +27,7 @@ _BAD: Final = "Bad data format in input."
 _UTF_8: Final = ("utf-8", "surrogateescape")
 _FEW_VALUES: Final = 32
 _VALUE_BYTES: Final = 16
-_BYTES_BETWEEN: Final = _FEW_VALUES * _VALUE_BYTES
+_BYTES_PER_LIMIT_CHECK: Final = _FEW_VALUES * _VALUE_BYTES
 """How many bytes are converted between two checks of the script's time and memory limits."""
 _TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
 """More tables than this cannot fit into a Lua state."""
@@ -49,14 +49,14 @@ class Conversion:
     def __init__(self, table: Callable[..., Any], lua_type: Callable[[Any], str], check: Callable[[], None]) -> None:
         """`table` makes a Lua table. `check` raises once the script has used up its time or memory."""
         self._table, self._lua_type, self._check = table, lua_type, check
-        self._size, self._check_at = 0, _BYTES_BETWEEN
+        self._size, self._check_at = 0, _BYTES_PER_LIMIT_CHECK
         """About how many bytes have been converted, and at which size the limits are checked next."""
         self._null = None
 
     def _count(self, size: int) -> None:
         self._size += size
         if self._size > self._check_at:
-            self._check_at = self._size + _BYTES_BETWEEN
+            self._check_at = self._size + _BYTES_PER_LIMIT_CHECK
             self._check()
 
     def _to_lua(self, value: Any, depth: int) -> Any:
@@ -87,7 +87,7 @@ class Conversion:
         if kind is dict:
             keys = [key.encode(*_UTF_8) if type(key) is str else _key(convert(key, 0)) for key in value]
             small = dict(zip(keys, small))  # noqa: B905 - `strict` is slow
-        return small if self._size - began < _BYTES_BETWEEN else self._table(small, recursive=True)
+        return small if self._size - began < _BYTES_PER_LIMIT_CHECK else self._table(small, recursive=True)
 
     def _entries(self, table: Any) -> list[tuple[Any, Any]]:
         """Copy a table's keys and values. Their size is limited, as a table can refer to one long string many times."""

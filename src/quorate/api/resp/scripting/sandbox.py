@@ -62,7 +62,7 @@ _NAMES_BYTES: Final = 4 * MIB
 _COPIES_OF_DATA: Final = 3
 """The copies of its data that a script may hold: a large reply, that reply's elements, and the script's own result."""
 _UNLIMITED: Final = 0
-_ARGUMENTS_BETWEEN: Final = 32
+_ARGUMENTS_PER_TIME_CHECK: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
 _TOO_LONG: Final = b"the script has run for too long"
 _NO_MEMORY: Final = b"ERR " + NO_MEMORY.encode()
@@ -277,21 +277,23 @@ class LuaSandbox:
     def _start(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
         keys, arguments, resp3, random, name = invocation
         tables = self._table_of(keys), self._table_of(arguments)
-        if len(keys) + len(arguments) > _ARGUMENTS_BETWEEN and self._seconds_left() <= 0:
+        if len(keys) + len(arguments) > _ARGUMENTS_PER_TIME_CHECK and self._seconds_left() <= 0:
             self.spent = True
             return False, self.LATE, 0
         return self._protected(self._run, instructions_max, function, *tables, resp3, int(random * (1 << 48)), name)
 
     def _table_of(self, texts: Sequence[bytes]) -> Any:
-        return self._runtime.table_from(texts if len(texts) <= _ARGUMENTS_BETWEEN else self._in_time(texts))
+        return self._runtime.table_from(
+            texts if len(texts) <= _ARGUMENTS_PER_TIME_CHECK else self._yield_until_deadline(texts)
+        )
 
-    def _in_time(self, texts: Sequence[bytes]) -> Iterator[bytes]:
+    def _yield_until_deadline(self, texts: Sequence[bytes]) -> Iterator[bytes]:
         """Yield `texts` until the script's time is up. Passing many similar strings to Lua takes quadratic time,
         because it hashes only part of each."""
-        for begin in range(0, len(texts), _ARGUMENTS_BETWEEN):
+        for begin in range(0, len(texts), _ARGUMENTS_PER_TIME_CHECK):
             if self._seconds_left() <= 0:
                 return
-            yield from texts[begin : begin + _ARGUMENTS_BETWEEN]
+            yield from texts[begin : begin + _ARGUMENTS_PER_TIME_CHECK]
 
     def _timed(self, call: Call, own_ms: int, action: Callable[..., Outcome], *arguments: Any) -> Outcome:
         """Run `action` on this thread. `own_ms` limits its time, not counting that of its commands."""

@@ -28,7 +28,7 @@ MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.
 _DECLINED_MS: Final = 1_000
 """After a leader has declined a script, the script runs on the client's node for this long."""
 _FIRST_LINE_BYTES_MAX: Final = 1024
-_OWN_PLACE: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
+_LOCATION: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
 _BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts; try again", [], 10)
 
@@ -189,7 +189,7 @@ def _reply(sandbox: LuaSandbox, digest: bytes, invocation: Invocation, done: boo
         return reply
     code, _, message = reply.decode(errors="replace").partition(" ")
     place = f"user_script:{line}" if line > 0 else "user_script"
-    message = f"{_OWN_PLACE.sub(f'{place}:', message)} script: {(invocation.function or digest).decode()}, on @{place}."
+    message = f"{_LOCATION.sub(f'{place}:', message)} script: {(invocation.function or digest).decode()}, on @{place}."
     if invocation.function:
         message = message.replace("user_script", "user_function")
     if reply in sandbox.STOPPED:

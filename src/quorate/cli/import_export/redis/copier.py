@@ -65,7 +65,7 @@ class Copier:
     def remove_deleted(self, keys: list[bytes]) -> int:
         """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
         exists = self._retry_remaining_keys(keys, partial(_ask_each, self.shard.server, b"EXISTS"))
-        gone = [key for key in exists if not exists[key] and not self._collides(key)]
+        gone = [key for key in exists if not exists[key] and not self._names_another_database(key)]
         if gone:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
         return sum(self._retry_remaining_keys(gone, partial(_ask_each, self.target, b"DEL")).values())
@@ -93,12 +93,16 @@ class Copier:
         error_ms = 0 if self.shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
         return abs(original.expires_ms - copied.expires_ms) <= error_ms
 
-    def _collides(self, key: bytes) -> bool:
+    def _names_another_database(self, key: bytes) -> bool:
         return self.shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
 
     def _read(self, keys: list[bytes]) -> Iterator[Content]:
         for content in contents.read(self.shard, keys):
-            yield content._replace(commands=iter(_refuse_name, None)) if self._collides(content.key) else content
+            yield (
+                content._replace(commands=iter(_refuse_name, None))
+                if self._names_another_database(content.key)
+                else content
+            )
 
     def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
         writes = _Writes(self.target)

@@ -33,7 +33,7 @@ from quorate.cli.import_export.journal import (
     RedisTls,
     Settings,
     append_durably,
-    check_own_files,
+    check_output_paths,
     read_journal,
     writing_journal,
 )
@@ -118,7 +118,7 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
         name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
         wanted = Position(asyncio.run(_cluster_id(settings)), source.run_ids, source.database)
         journal_path, rejects_path = settings.journal_and_report_paths(Path(name))
-        check_own_files(journal_path, rejects_path, [path for path in tls if path])
+        check_output_paths(journal_path, rejects_path, [path for path in tls if path])
         journal = Journal(journal_path, wanted, settings.restart)
         if journal.resumed:
             click.echo(f"resuming after {journal.position.copied} keys ({journal.path})", err=True)

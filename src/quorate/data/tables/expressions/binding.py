@@ -37,7 +37,7 @@ _PREDICATES: Final = {
 _CONDITION_FUNCTIONS: Final = {**_PREDICATES, "size": 1}
 _UPDATE_FUNCTIONS: Final = {"if_not_exists": 2, "list_append": 2}
 _NEED_A_PATH: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
-_NEED_TWO: Final = (*syntax.COMPARATORS, "begins_with", "contains")
+_NEED_DISTINCT_OPERANDS: Final = (*syntax.COMPARATORS, "begins_with", "contains")
 """The operators and functions whose two operands must not be the same path."""
 _OPERAND_TYPES: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys(("<", "<=", ">", ">=", "BETWEEN"), SCALARS),
@@ -149,7 +149,7 @@ class Bindings:
         if name in _NEED_A_PATH and not isinstance(call.operands[0], Path):
             raise BadExpression(f"Operator or function requires a document path; operator or function: {name}")
         first = call.operands[0]
-        if name in _NEED_TWO and isinstance(first, Path) and first == call.operands[1]:
+        if name in _NEED_DISTINCT_OPERANDS and isinstance(first, Path) and first == call.operands[1]:
             wrong = "The first operand must be distinct from the remaining operands for this operator or function"
             raise BadExpression(f"{wrong}; operator: {name}, first operand: {_shown_path(first)}")
         _check_types(call)

@@ -133,7 +133,7 @@ def project(item: Item, paths: Sequence[Path]) -> Item:
             for part in path.parts[:-1]:
                 branch = branch.setdefault(part, {})
             branch[path.parts[-1]] = Constant(value)
-    return {name: _grown(branch) for name, branch in tree.items()}
+    return {name: _branch_to_value(branch) for name, branch in tree.items()}
 
 
 def project_flat(item: Item, paths: Sequence[Path]) -> Item:
@@ -149,9 +149,9 @@ def flat_name(path: Path) -> str:
     return name
 
 
-def _grown(branch: Constant | dict[Any, Any]) -> Value:
+def _branch_to_value(branch: Constant | dict[Any, Any]) -> Value:
     if isinstance(branch, Constant):
         return branch.value
     if isinstance(next(iter(branch)), int):
-        return {"L": [_grown(branch[index]) for index in sorted(branch)]}
-    return {"M": {name: _grown(child) for name, child in branch.items()}}
+        return {"L": [_branch_to_value(branch[index]) for index in sorted(branch)]}
+    return {"M": {name: _branch_to_value(child) for name, child in branch.items()}}

@@ -164,21 +164,21 @@ class Stream:
         self._set(_GROUP + name, None if group is None else (_packed(group.last), group.read))
 
     def consumer(self, group: bytes, name: bytes) -> Consumer | None:
-        found = self._get(_CONSUMER + _sized(group) + name)
+        found = self._get(_CONSUMER + _length_prefixed(group) + name)
         return None if found is None else Consumer(found[0], found[1])
 
     def consumers(self, group: bytes, limit: int = -1) -> list[tuple[bytes, Consumer]]:
-        prefix = _CONSUMER + _sized(group)
+        prefix = _CONSUMER + _length_prefixed(group)
         found = self._members.between(prefix, _after(prefix), limit)
         return [(element.name[len(prefix) :], Consumer(*_value(element)[:2])) for element in found]
 
     def set_consumer(self, group: bytes, name: bytes, consumer: Consumer | None) -> None:
-        self._set(_CONSUMER + _sized(group) + name, consumer)
+        self._set(_CONSUMER + _length_prefixed(group) + name, consumer)
 
     # Pending entries.
 
     def pending(self, group: bytes, entry_id: Id) -> Pending | None:
-        found = self._get(_PENDING + _sized(group) + _packed(entry_id))
+        found = self._get(_PENDING + _length_prefixed(group) + _packed(entry_id))
         return None if found is None else Pending(*found[:3])
 
     def pending_count(self, group: bytes, consumer: bytes | None = None) -> int:
@@ -230,10 +230,14 @@ class Stream:
 
 
 def _pending_prefix(group: bytes, consumer: bytes | None) -> bytes:
-    return _PENDING + _sized(group) if consumer is None else _OWNED + _sized(group) + _sized(consumer)
+    return (
+        _PENDING + _length_prefixed(group)
+        if consumer is None
+        else _OWNED + _length_prefixed(group) + _length_prefixed(consumer)
+    )
 
 
-def _sized(name: bytes) -> bytes:
+def _length_prefixed(name: bytes) -> bytes:
     return len(name).to_bytes(4, "big") + name
 
 

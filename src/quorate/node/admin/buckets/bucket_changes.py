@@ -31,7 +31,7 @@ from quorate.interface.partial_transactions import moves_any
 from quorate.interface.store import Admin
 from quorate.metadata.bucket_epochs import UNUSED
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.placement.regions import nodes_of_largest, regions_of
+from quorate.metadata.placement.regions import largest_region_size, regions_of
 from quorate.metadata.plans.succession import (
     begin_conversion,
     check_during_conversion,
@@ -98,9 +98,9 @@ class BucketChanges(Component):
         if switching and not self._watches_switches:
             self._watches_switches = True
             delay_ms = ABANDONED_MS + self._ports.rng.below(ABANDONED_MS)
-            self._ports.scheduler.call_later(delay_ms, partial(self._end_abandoned, switching))
+            self._ports.scheduler.call_later(delay_ms, partial(self._cancel_abandoned_switches, switching))
 
-    def _end_abandoned(self, seen: Mapping[bytes, int]) -> None:
+    def _cancel_abandoned_switches(self, seen: Mapping[bytes, int]) -> None:
         for bucket, since in seen.items():
             if self._view.serves and self._view.metadata.switching.get(bucket) == since:
                 self._decisions.decide(partial(switch_ended, bucket=bucket, since=since, buckets=None), lambda _: None)
@@ -381,7 +381,7 @@ def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) 
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)
-    members = nodes_of_largest(present.ring.members)
+    members = largest_region_size(present.ring.members)
     known = regions_of(present.ring)
     unknown = [region for region in after.region_names if region not in known]
     if unknown and after != before:

@@ -66,7 +66,7 @@ class BucketEpochChanges(Component):
             table = present.bucket_epochs
             if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
                 raise CallerError(CHANGED)
-            return table.deleted(buckets, version, _spared(present, buckets))
+            return table.deleted(buckets, version, _read_only_buckets(present, buckets))
 
         run_command(self._decided(buckets, deleted, force), reply)
 
@@ -76,7 +76,9 @@ class BucketEpochChanges(Component):
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([name for name in buckets if present.level < LEVEL_0_12 or not is_wildcard(name)])
             functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
-            return present.bucket_epochs.flushed(buckets, version, [*_spared(present, buckets), *functions, *spared])
+            return present.bucket_epochs.flushed(
+                buckets, version, [*_read_only_buckets(present, buckets), *functions, *spared]
+            )
 
         async def everywhere() -> Admin | Failure:
             kinds = _kinds(self._view, buckets, spared)
@@ -115,7 +117,7 @@ class BucketEpochChanges(Component):
                 case "rollback" if staged and table.entry(bucket).changed != staged:
                     raise CallerError(CHANGED)
                 case "rollback":
-                    return _unless_partial(present, table.rolled_back(bucket, version), lost)
+                    return _require_whole_transactions(present, table.rolled_back(bucket, version), lost)
                 case "prune":
                     return table.without_previous(bucket, version)
 
@@ -124,14 +126,16 @@ class BucketEpochChanges(Component):
             if step == "rollback":
                 lost = await self._traces.lost_disks()
             if self._view.region_of and step in ("stage", "swap"):
-                failure = self._region_away(bucket) or (await self._region_behind() if step == "swap" else None)
+                failure = self._unreachable_region_failure(bucket) or (
+                    await self._lagging_region_failure() if step == "swap" else None
+                )
                 if failure is not None:
                     return failure
             return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
 
         run_command(taken(), reply)
 
-    def _region_away(self, bucket: bytes) -> Failure | None:
+    def _unreachable_region_failure(self, bucket: bytes) -> Failure | None:
         """Return a failure if a region that stores the bucket is unreachable, because that region would miss part of a
         bulk load.
         """
@@ -146,7 +150,7 @@ class BucketEpochChanges(Component):
             )
         return None
 
-    async def _region_behind(self) -> Failure | None:
+    async def _lagging_region_failure(self) -> Failure | None:
         """Return a failure if any member still holds hints for another region, because that region lacks part of the
         bulk load.
         """
@@ -234,7 +238,7 @@ def _write_quorums(view: NodeView, kinds: Sequence[BucketView]) -> Iterator[tupl
             yield members, min(2, len(members))
 
 
-def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
+def _require_whole_transactions(present: ClusterMetadata, table: BucketEpochs, lost: LostDisks) -> BucketEpochs:
     """Return `table`, the result of a rollback. Raises `CallerError` if the rollback would bring back keys that may
     hold only part of a transaction, because members have lost their disks."""
     if lost.emptied:
@@ -244,7 +248,7 @@ def _unless_partial(present: ClusterMetadata, table: BucketEpochs, lost: LostDis
     return table
 
 
-def _spared(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
+def _read_only_buckets(present: ClusterMetadata, buckets: Sequence[bytes]) -> list[bytes]:
     """The read-only buckets, which survive a deletion of all buckets. Raises `CallerError` if one of them is named in
     `buckets`."""
     read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]

@@ -23,7 +23,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.messages import Introduction, IntroductionReply
 
-_RING_NEWS: Final = (
+_RING_CARRYING_MESSAGES: Final = (
     consensus.Announcement,
     consensus.Prepare,
     consensus.Accept,
@@ -83,9 +83,9 @@ class Newcomers(Component):
     def _refuses(self, member: int, message: Any, age_ms: float) -> bool:
         if isinstance(message, _HARMLESS):
             return False
-        if not isinstance(message, (Introduction, *_RING_NEWS)):
+        if not isinstance(message, (Introduction, *_RING_CARRYING_MESSAGES)):
             return bool(getattr(message, "ring_version", 0) <= self._rings.view.version)
-        if not self._can_find_out():
+        if not self._reaches_voter_majority():
             return False
         if isinstance(message, Introduction):
             self._introductions[member] = (message, age_ms)
@@ -96,7 +96,7 @@ class Newcomers(Component):
                 self._rings.ask(other)
         return True
 
-    def _can_find_out(self) -> bool:
+    def _reaches_voter_majority(self) -> bool:
         """True if a majority of the voters is reachable, so that one of them must know of any newer ring.
 
         False if this node is the only voter: its store may be an old backup that lacks the newer ring.

@@ -54,11 +54,11 @@ class Departure(Component):
         """Begin the departure if the new ring no longer contains this node."""
         plan, me = self._view.ring.transition, self._ports.number
         if self._view.is_member:
-            self._took_part = plan is not None and (me in plan.joining or self._is_succeeded(plan))
+            self._took_part = plan is not None and (me in plan.joining or self._has_copied_own_data(plan))
         else:
             self._task.wake()
 
-    def _is_succeeded(self, plan: Transition) -> bool:
+    def _has_copied_own_data(self, plan: Transition) -> bool:
         """True if `plan` removes this node, and has already copied its data to other members of its region."""
         me = self._ports.number
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped

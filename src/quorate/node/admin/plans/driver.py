@@ -152,7 +152,7 @@ class PlanDriver(Component):
 
     def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
         standing = self._own_progress(message.id)
-        if self._emptied.bars_plan():
+        if self._emptied.blocks_ring_change():
             standing = replace(standing, bootstrapped=VETO)
         self._ports.transport.send(member, standing)
 
@@ -257,7 +257,7 @@ class PlanDriver(Component):
         found = await answers(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS)
         transition = self._view.ring.transition
         barring = [number for number, answer in found.items() if answer.bootstrapped == VETO]
-        barring += [self._ports.number] * self._emptied.bars_plan()
+        barring += [self._ports.number] * self._emptied.blocks_ring_change()
         self._vetoing_members = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
         if transition is None or self._vetoing_members or self._next_stage_blocker(found) is not None:
             return

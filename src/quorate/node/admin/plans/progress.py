@@ -38,9 +38,9 @@ class Progress:
         self._plan_bootstrap, self._plan_driver = plan_bootstrap, plan_driver
 
     def transfers(self, reply: Reply) -> None:
-        run(self.of_plan(), reply)
+        run(self.report_plan_progress(), reply)
 
-    async def of_plan(self) -> Admin:
+    async def report_plan_progress(self) -> Admin:
         """Return the stage of the current plan, and the progress that each member reports."""
         view = self._view
         transition = view.ring.transition

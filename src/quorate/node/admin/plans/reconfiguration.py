@@ -36,7 +36,7 @@ from quorate.metadata.plans.plan import (
     plan_replace,
     plan_weight,
 )
-from quorate.metadata.plans.region_changes import check_kept, check_unnamed, consequences, members_in
+from quorate.metadata.plans.region_changes import check_kept, check_no_bucket_names_region, consequences, members_in
 from quorate.metadata.plans.risks import balance_warnings, permanently_refused
 from quorate.metadata.plans.succession import abort_plan, forced, plan_with_copies, started
 from quorate.metadata.workers import nodes_named
@@ -134,7 +134,7 @@ class Reconfiguration(Component):
         after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
         if failure := await self._decisions.force(_apply_and_check_remedy(after, survey, remedy)):
             return failure
-        progress = await self._progress.of_plan()
+        progress = await self._progress.report_plan_progress()
         return Admin(progress.document | cost) if cost["warnings"] else progress
 
     def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
@@ -195,7 +195,7 @@ class Reconfiguration(Component):
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         failure = await no_majority(self._node) or await self._decisions.decided(change)
-        return failure or await self._progress.of_plan()
+        return failure or await self._progress.report_plan_progress()
 
     # --- plans ---
 
@@ -204,11 +204,11 @@ class Reconfiguration(Component):
         change.check()
         found, buckets = plan_with_copies(present, lambda used: self._make_plan(present.ring, change, used))
         if change.kind == "rename":
-            check_unnamed(change.region or "", buckets)
+            check_no_bucket_names_region(change.region or "", buckets)
             # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
             # the renamed region, which lacks its data.
             if present.ring.further:
-                check_unnamed(change.by, buckets)
+                check_no_bucket_names_region(change.by, buckets)
         else:
             check_kept(present, found.after, buckets, change.stopped)
         return found, buckets

@@ -234,9 +234,9 @@ class BucketCensus(Component):
         time = Slice(self._ports.engine)
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
-        await self._spend(SEEK_RECORDS, time)
+        await self._yield_after_work(SEEK_RECORDS, time)
 
-    async def _spend(self, records: int, time: Slice) -> None:
+    async def _yield_after_work(self, records: int, time: Slice) -> None:
         self._work_done += records
         if self._work_done >= CHUNK_RECORDS or time.rest_ms():
             self._work_done = 0
@@ -254,7 +254,7 @@ class BucketCensus(Component):
             time = Slice(self._ports.engine)
             start = self._count_chunk(prefix, start, begin + end, tally, time)
             in_bytes = (tally.size_bytes - size_bytes) * CHUNK_RECORDS // SCAN_CHUNK_BYTES
-            await self._spend(SEEK_RECORDS + max(tally.records - records, in_bytes), time)
+            await self._yield_after_work(SEEK_RECORDS + max(tally.records - records, in_bytes), time)
         if following := bucket_prefix(start):
             heapq.heappush(heads, (following[2:], partition))
         elif start:

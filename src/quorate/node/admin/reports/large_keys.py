@@ -29,7 +29,7 @@ from quorate.values.plain.results import got
 
 CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
-SEARCH_REST: Final = 20
+SEARCH_PAUSE_FACTOR: Final = 20
 """The pause between two searches is at least this many times as long as the last search took."""
 CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
@@ -121,7 +121,7 @@ class LargeKeys(Component):
         begun_ms = self._ports.clock.monotonic_ms()
         await self._search_partitions()
         now_ms = self._ports.clock.monotonic_ms()
-        self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_REST * (now_ms - begun_ms))
+        self._search_due_ms = now_ms + max(SEARCH_VALID_MS, SEARCH_PAUSE_FACTOR * (now_ms - begun_ms))
 
     async def _search_partitions(self) -> None:
         """Search the partitions of which this node is the first reachable replica. A disk error ends the search;

@@ -36,7 +36,7 @@ from quorate.node.available.plain.put import ExtendedPut, lacks_replica
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import EXPIRE
 from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
-from quorate.values.elements.elements import EXPIRY, has_names
+from quorate.values.elements.elements import EXPIRY, has_data_elements
 from quorate.values.expiry.strings import change_expiry
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
@@ -103,7 +103,7 @@ class ExpiryOperation:
         record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
         if all(one in get.tally.incomplete for one in get.tally.answers) and self._needs_replica(record):
             return lacks_replica(node, get.placement)
-        if has_names(record.elements):
+        if has_data_elements(record.elements):
             lease.release()  # The key's coordinator takes its own lease for this write.
             return await self._change_elements(found)
         changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
@@ -129,7 +129,9 @@ class ExpiryOperation:
         """True if the change deletes the key, or gives a string an expiry. Such a change needs an answer from an
         up-to-date replica, because it could make an older value reappear."""
         expiry_ms = self._request.expiry_ms
-        return expiry_ms > 0 and (not has_names(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms())
+        return expiry_ms > 0 and (
+            not has_data_elements(record.elements) or expiry_ms <= self._node.ports.clock.wall_ms()
+        )
 
     async def _change_elements(self, found: ExpiryResult) -> ExpiryResult | Failure:
         """Change the TTL of a counter or collection, by writing its special element `EXPIRY`."""

@@ -74,7 +74,7 @@ class Handover:
         requests: Sequence[WaitingRequest],
     ) -> None:
         """Start tracking which versions of `record` the requests remove. Call this before applying them to `write`."""
-        self._has_left_out = self.prepares.are_for_others(requests)
+        self._has_left_out = self.prepares.covers_dropped_request(requests)
         if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
             self._takings = TakeTracker(
                 write.event, record, incremental.spans if incremental and write.precomputed else None
@@ -87,13 +87,13 @@ class Handover:
         self._inspect_outcomes(requests)
         is_allowed = self.prepares.allow(requests, self._takes)
         if self._lease is not None:
-            self._lease.is_in_doubt = self.prepares.are_unmet(())
+            self._lease.is_in_doubt = self.prepares.has_undelivered_data(())
         return is_allowed
 
     async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
         """Store any required completion records after the write. If that fails, those requests end as unknown."""
         self._inspect_outcomes(requests)
-        node, is_in_doubt = self._leases.node, self.prepares.are_unmet(requests)
+        node, is_in_doubt = self._leases.node, self.prepares.has_undelivered_data(requests)
         if self._lease is not None:
             self._lease.is_in_doubt = is_in_doubt
         if self._first is not None:
@@ -172,11 +172,11 @@ class Prepares:
     def are_due(self) -> bool:
         return bool(self._due)
 
-    def are_for_others(self, requests: Sequence[WaitingRequest]) -> bool:
+    def covers_dropped_request(self, requests: Sequence[WaitingRequest]) -> bool:
         """True if a prepare may have been sent for a request that is no longer among `requests`."""
         return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
 
-    def are_unmet(self, done: Sequence[WaitingRequest]) -> bool:
+    def has_undelivered_data(self, done: Sequence[WaitingRequest]) -> bool:
         """True if some data that was announced for removal may not have reached its client. That is the case if its
         request is not among the finished requests `done`, or ended with another outcome.
         """

@@ -180,7 +180,7 @@ class MoveLocks:
         replicas. Runs on the node that the client is connected to."""
         if may_wait(request):
             return self._with_retries(request, timeout_ms, reply)
-        return self._releasing_anywhere(request, reply) if request.changes[0].action == RELEASE else reply
+        return self._with_release_on_all_replicas(request, reply) if request.changes[0].action == RELEASE else reply
 
     def _with_retries(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
         """Wrap `reply` so that the request is retried as long as the coordinator answers `_WAIT`."""
@@ -202,7 +202,7 @@ class MoveLocks:
 
         return on_result
 
-    def _releasing_anywhere(self, request: PutRequest, reply: PutReply) -> PutReply:
+    def _with_release_on_all_replicas(self, request: PutRequest, reply: PutReply) -> PutReply:
         """Wrap the `reply` of a release so that all replicas are asked if the lock is not found. The key's coordinator
         may have changed since it was locked."""
         node, view = self._node, self._node.view
@@ -291,7 +291,7 @@ class MoveLocks:
         if len(self._locks) >= LOCKS_MAX:
             reply(_BUSY)
             return
-        if change.action == LOCK_SOURCE and (refusal := self._cannot_be_removed(key)):
+        if change.action == LOCK_SOURCE and (refusal := self._removal_failure(key)):
             reply(refusal)
             return
         self._drop(key)  # Replace the lock of an earlier attempt.
@@ -337,7 +337,7 @@ class MoveLocks:
         if key in self._locks:
             self._locks.pop(key).release()
 
-    def _cannot_be_removed(self, key: bytes) -> Failure | None:
+    def _removal_failure(self, key: bytes) -> Failure | None:
         """The error if the key has too many counters to be deleted (`values.crdt.sums`). A move checks this before it
         copies."""
         storage = self._node.storage

@@ -66,7 +66,7 @@ from quorate.values.plain.results import written_context
 
 _BROKEN: Final = "internal error during the write; see the node's log for details"
 _NOT_KEPT: Final = "this node cannot store the other replicas' version of the key"
-_NOT_SPREAD: Final = "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
+_NOT_REPLICATED: Final = "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to retry"
 _STORED: Final = "the write is stored, but could not be compared with the other replicas' versions; read the key"
 
@@ -105,10 +105,10 @@ class ElementOperation(PendingWrite):
             self._fail(plan)
             return False
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
-        self._unwitnessed_removals = self._targeted_without_replicas(bucket, placement) if is_cut_off else None
+        self._unwitnessed_removals = self._removals_lacking_replicas(bucket, placement) if is_cut_off else None
         return not self._awaits_lease() and self._apply(bucket, placement, plan)
 
-    def _targeted_without_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
+    def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
         node = self._node
         return [
             one
@@ -355,7 +355,7 @@ class ElementOperation(PendingWrite):
     def _on_put(self, result: PutResult | Failure) -> None:
         is_before_prepares = self._handover is not None and self._handover.prepares.are_due
         if not isinstance(result, PutResult):
-            self._fail(Failure("unavailable", _NOT_SPREAD, result.missing) if is_before_prepares else result)
+            self._fail(Failure("unavailable", _NOT_REPLICATED, result.missing) if is_before_prepares else result)
         elif is_before_prepares:
             self._send_prepares()
         else:

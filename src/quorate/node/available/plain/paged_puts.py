@@ -20,7 +20,7 @@ from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.replica.new_versions import FirstRound, Redo
 from quorate.replica.storage import NodeStorage
 from quorate.values.collections import puts, reset_trees
-from quorate.values.elements.merge import before_each
+from quorate.values.elements.merge import clock_excluding
 from quorate.values.pages import layout
 from quorate.values.pages.layout import is_paged, paged_in
 from quorate.values.pages.page_set import PageSet
@@ -93,12 +93,14 @@ class PagedPuts:
             kept = puts.staying(pages, record, replaced)
         members += puts.stand_ins(record, kept, replaced)
         if context is not None:
-            members += puts.for_totals(pages, record, kept, context)
+            members += puts.load_elements_for_totals(pages, record, kept, context)
 
         def made_by(actor: int) -> tuple[Coordinated, Elements]:
             reset_tops = puts.as_reset_tree(record, kept, actor)
             sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
-            observed = puts.for_resets(pages, record, kept, sums, () if context is None else context.marks)
+            observed = puts.load_members_with_resets(
+                pages, record, kept, sums, () if context is None else context.marks
+            )
             made = make(puts.partial_record_of(record, members + sums + observed))
             return made, puts.resets_after(record, decode_record(made[1]), reset_tops, replaced)
 
@@ -130,11 +132,11 @@ class PagedPuts:
             )
         record, sent = _with_pages(pages, here, fanout), _with_pages(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
-        replaced = before_each(puts.stand_ins(sent, spared, {}), seen)
+        replaced = clock_excluding(puts.stand_ins(sent, spared, {}), seen)
         kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
         members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
         body = encode_record(
-            puts.partial_record_of(sent, members + puts.for_resets(pages, sent, spared, [], told.marks))
+            puts.partial_record_of(sent, members + puts.load_members_with_resets(pages, sent, spared, [], told.marks))
         )
         partial_record = puts.partial_record_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
         held = (None if found[0] is None else partial_record, found[1], found[2])

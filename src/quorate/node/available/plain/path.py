@@ -30,7 +30,7 @@ from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.path import Path
 from quorate.node.common.requests.rules import rules_for_put
-from quorate.values.elements.elements import has_names
+from quorate.values.elements.elements import has_data_elements
 from quorate.values.pages.selections import LongSelection
 from quorate.values.requests import PutRequest
 
@@ -75,12 +75,12 @@ class PlainPath(Path):
         refers to. Returns True if the put must wait for their answers.
         """
         node, repeated = self.node, request.repeated
-        if (repeated or _may_lack_parts(request)) and repeats.needs_read(node, put.placement, put.key, request):
+        if (repeated or _has_incomplete_context(request)) and repeats.needs_read(node, put.placement, put.key, request):
             run(repeat_reads.catch_up(node, put, request), partial(self._resume, put))
             return True
         if put.first_round is None and not repeated:
             return False
-        question = repeat_reads.question_before(node, put.placement, put.key, request, put.first_round)
+        question = repeat_reads.build_retry_question(node, put.placement, put.key, request, put.first_round)
         if question:
             run(repeat_reads.check_not_replaced(node, question, put.timeout_ms), partial(self._continue_put, put))
         return bool(question)
@@ -175,7 +175,7 @@ class PlainPath(Path):
         operation.start(marker, found[2])
 
 
-def _may_lack_parts(request: PutRequest) -> bool:
+def _has_incomplete_context(request: PutRequest) -> bool:
     """True if the put's context may be incomplete, because it had no room for all of the key's counter totals or retry
     ids.
     """
@@ -184,7 +184,7 @@ def _may_lack_parts(request: PutRequest) -> bool:
 
 
 def _holds_elements(record: Record | None) -> bool:
-    return record is not None and has_names(record.elements)
+    return record is not None and has_data_elements(record.elements)
 
 
 def _is_set_or_del(request: PutRequest) -> bool:

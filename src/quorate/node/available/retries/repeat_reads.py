@@ -117,7 +117,7 @@ async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _
     return list(dict.fromkeys(filter(None, known.values()))), silent
 
 
-def question_before(
+def build_retry_question(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
 ) -> Question | None:
     """Build the question that asks the members whether an earlier attempt at `request` was replaced. None if there is

@@ -27,7 +27,7 @@ from quorate.replica.new_versions import result_of_retry
 from quorate.storage.element_types import PARTIAL
 from quorate.values.collections.puts import unread
 from quorate.values.crdt.removals import overlap
-from quorate.values.elements.elements import has_names
+from quorate.values.elements.elements import has_data_elements
 from quorate.values.plain.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended, has_lost
@@ -133,7 +133,7 @@ def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, co
 
 def _has_attempt_and_elements(record: Record, request: PutRequest) -> bool:
     """True if `record` holds an earlier attempt at `request`, and elements that a retry would remove."""
-    if request.context is not None or not has_names(record.elements) or has_ended(record, request.operation):
+    if request.context is not None or not has_data_elements(record.elements) or has_ended(record, request.operation):
         return False
     return done_before(record, request) is not None
 

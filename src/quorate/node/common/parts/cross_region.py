@@ -154,7 +154,7 @@ class CrossRegionReplication:
         for write_replicas in placement.far:
             target = self.peers.first_usable(write_replicas)
             if not target or self.in_flight_bytes + len(body) > CROSS_REGION_BYTES_MAX:
-                self._keep_far(target or write_replicas[0], key, body, flags)
+                self._keep_cross_region_hint(target or write_replicas[0], key, body, flags)
                 if done is not None:
                     done(False)
                 continue
@@ -192,11 +192,11 @@ class CrossRegionReplication:
             self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
         else:
             replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
-            self._keep_far(replica, copy.key, copy.body, copy.flags)
+            self._keep_cross_region_hint(replica, copy.key, copy.body, copy.flags)
         if copy.done is not None:
             copy.done(stored)
 
-    def _keep_far(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
+    def _keep_cross_region_hint(self, replica: int, key: bytes, body: bytes, flags: int) -> None:
         """Keep a hint for another region, unless half of the space for hints is in use. The other half is reserved for
         this region.
         """

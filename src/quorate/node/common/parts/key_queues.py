@@ -133,7 +133,7 @@ class KeyQueues:
         if not waiting:
             del self.waiting[key]
             return
-        count = _together(waiting)
+        count = _count_batchable_requests(waiting)
         waiting, self.waiting[key] = waiting[:count], waiting[count:]
         for one in waiting:
             one.begun = True
@@ -147,7 +147,7 @@ class KeyQueues:
                 one.on_time()
 
 
-def _together(waiting: list[WaitingRequest]) -> int:
+def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
     """How many requests from the front of the queue one operation can serve.
 
     A very large write runs alone, and so does a check of whether a failed pop took effect. No ordinary write may

@@ -50,7 +50,7 @@ class Admission:
         """
         node, request, bucket = self.node, request_of(put), put.bucket
         if node.view.serves and not bucket.serialised:
-            refusal = _refusal_of_kind(put, request) or refusal
+            refusal = _wrong_mode_failure(put, request) or refusal
         if refusal is not None:
             self._refuse(put, refusal)
             return False
@@ -83,7 +83,7 @@ class Admission:
         put.reply(self.node.load.put_failed(failure))
 
 
-def _refusal_of_kind(put: Put, request: PutRequest) -> Failure | None:
+def _wrong_mode_failure(put: Put, request: PutRequest) -> Failure | None:
     """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
     if request.condition and not put.is_forwarded:
         return Failure("caller", needs_serialised(request.bucket))

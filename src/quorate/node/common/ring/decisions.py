@@ -192,7 +192,7 @@ class RingDecisions(Component):
                 request.attempts += 1
                 self._retry(request)
             else:
-                self._fail_change(request, base, Failure("unavailable", f"{error}{self._if_no_node_votes()}"))
+                self._fail_change(request, base, Failure("unavailable", f"{error}{self._advice_after_reboot()}"))
             return
         attempt = self._start_attempt(request)
         self._rings.make_durable(
@@ -355,7 +355,7 @@ class RingDecisions(Component):
             )
         return Failure("unavailable", f"nothing was changed: {text}")
 
-    def _if_no_node_votes(self) -> str:
+    def _advice_after_reboot(self) -> str:
         """Return extra advice for the error message if this node has rebooted and a voter is down. Below feature level
         11, this node may be unable to vote until that voter returns.
         """

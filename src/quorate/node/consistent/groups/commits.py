@@ -40,7 +40,7 @@ Other refusals list the positions of the keys that have changed.
 _decode: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
 
 
-def others_of(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
+def decode_other_puts(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
     """Decode a commit's puts other than the primary's, by storage key. A `GUARD` put only checks a version."""
     assert commit.step is not None
     try:

@@ -25,8 +25,8 @@ from quorate.node.consistent.groups.batches import BatchRun
 from quorate.node.consistent.groups.commits import (
     NEEDS_INTENTS,
     apply_all,
+    decode_other_puts,
     may_commit_together,
-    others_of,
     position_of,
     result_without_running,
 )
@@ -209,7 +209,7 @@ class Executor:
         assert step is not None
         if step.action != COMMIT_ALL:
             return self._programs(leader, job, request, step)
-        others = others_of(node, self._live_buckets, request)
+        others = decode_other_puts(node, self._live_buckets, request)
         keys = [job.key, *others]
         refusal = None
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):

@@ -224,12 +224,12 @@ class Group:
                 self._orphans.append((ballot, reply))
             elif fate is Fate.LOST:
                 self._run_again(reply)
-            elif fate is Fate.DECIDED and bucket.serialised and not self._may_not_last(ballot, reply.key):
+            elif fate is Fate.DECIDED and bucket.serialised and not self._may_still_be_lost(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
                 fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
 
-    def _may_not_last(self, ballot: Ballot, key: bytes) -> bool:
+    def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:
         """True if a decided write may still be lost. Either its bucket was replaced, perhaps before the write, or it
         was made during a change of `conflicts`, and may not have reached every replica. (That change copies only the
         earlier writes.)"""

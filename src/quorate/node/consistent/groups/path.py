@@ -87,7 +87,7 @@ class GroupPath(Path):
             return groups.first_other(voters), True
         return [voter for voter in groups.route(voters) if voter != own], False
 
-    def _is_for_others(self, request: Request) -> bool:
+    def _must_refuse_forward(self, request: Request) -> bool:
         """True if this voter should refuse a forwarded request because it cannot lead. The sender tries another
         voter."""
         return request.is_forwarded and request.placement.coordinates and not self._targets(request)[1]
@@ -115,12 +115,12 @@ class GroupPath(Path):
 
     def _forward_get(self, get: Get) -> None:
         targets, may_lead = self._targets(get)
-        if self._is_for_others(get):
+        if self._must_refuse_forward(get):
             get.reply(self._cannot_serve(get))
         else:
             challenge = Challenge(self.groups, get.placement, targets[0] if targets and may_lead else 0)
             forward = ForwardOperation(self.parts, get, targets, GetRepeats(challenge, may_lead))
-            forward.start(partial(self._on_get_unserved, challenge), self.restart_get)
+            forward.start(partial(self._on_forwarded_get_unserved, challenge), self.restart_get)
 
     def _read_at_leader(self, get: Get) -> None:
         if self.groups.leads(get.placement, get.key, get.is_forwarded):
@@ -128,7 +128,7 @@ class GroupPath(Path):
         else:
             self._forward_get(get)
 
-    def _on_get_unserved(self, challenge: Challenge, get: Get) -> None:
+    def _on_forwarded_get_unserved(self, challenge: Challenge, get: Get) -> None:
         if challenge.replace_target():
             self._queue_get(get)
         else:
@@ -169,7 +169,7 @@ class GroupPath(Path):
         return not self._is_read_only_for(put) and self.groups.leads(put.placement, put.key, put.is_forwarded)
 
     def _forward_put(self, put: Put) -> None:
-        if self._is_for_others(put):
+        if self._must_refuse_forward(put):
             put.reply(self._cannot_serve(put))
             return
         # Only the client's node may resend a write. Otherwise an earlier attempt could still take effect after a later
@@ -180,11 +180,13 @@ class GroupPath(Path):
         targets, may_lead = self._targets(put)
         challenge = Challenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
         if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
-            self._on_put_unserved(challenge, put)
+            self._take_lead_or_fail_put(challenge, put)
             return
         policy = WriteRepeats(self.view, challenge, put, request_of(put), may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
-        forward.start(partial(self._on_put_unserved, challenge), self._relay_again if is_relayed else self.restart_put)
+        forward.start(
+            partial(self._take_lead_or_fail_put, challenge), self._relay_again if is_relayed else self.restart_put
+        )
 
     def _number(self, put: Put) -> None:
         """Give a write a sequence number, by which the leader recognises a retry (`completions`). The steps of
@@ -198,7 +200,7 @@ class GroupPath(Path):
     def _relay_again(self, request: PutRequest, reply: PutReply) -> None:
         self.node.put(request, reply, request.timeout_ms)
 
-    def _on_put_unserved(self, challenge: Challenge, put: Put) -> None:
+    def _take_lead_or_fail_put(self, challenge: Challenge, put: Put) -> None:
         if put.placement.coordinates and self._is_read_only_for(put):
             self._put_as_fallback(put)
         elif challenge.replace_target():

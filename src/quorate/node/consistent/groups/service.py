@@ -62,7 +62,7 @@ class Groups:
         self._task = node.ports.tasks.add("group-leaders", self._look)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
-        self._store.on_forgot = self._look_soon
+        self._store.on_forgot = self._schedule_group_check
         self._store.on_applied = self._send_to_regions
         handlers: dict[type, Callable[[int, Any, Group, float], None]] = {
             Prepare: self._on_prepare,
@@ -73,7 +73,7 @@ class Groups:
         }
         node.peers.dispatch.register({kind: partial(self._receive, one) for kind, one in handlers.items()})
         node.peers.dispatch.register({Drained: self._on_drained_message})
-        self._look_soon()
+        self._schedule_group_check()
 
     # --- finding groups and leaders ---
 
@@ -249,10 +249,10 @@ class Groups:
             return self._refuse(job, needed if bucket.converting else lacking_majority(node, missing))
         if not group.take_over():
             return self._refuse(job, lacking_majority(node, [one for one in voters if not node.peers.connected(one)]))
-        self._look_soon()
+        self._schedule_group_check()
         while job.requests:
             leader = group.leader
-            job.awaits_former_group = bool(placement.sides) and not self._has_inherited(placement)
+            job.awaits_former_group = bool(placement.sides) and not self._has_former_group_drained(placement)
             if leader is None or not leader.has_room or job.awaits_former_group or self.pause.version == view.version:
                 if leader is None or job.awaits_former_group or not self.executor.load_early(leader, job):
                     group.parked.append(job)
@@ -295,12 +295,12 @@ class Groups:
         if self.voters_of(placement) != leader.tail.voters:
             return False
         return not placement.sides or (
-            self._has_inherited(placement) and not self._missing_in_plan(key, leader.tail.voters)
+            self._has_former_group_drained(placement) and not self._missing_in_plan(key, leader.tail.voters)
         )
 
     # --- plans ---
 
-    def _has_inherited(self, placement: Placement) -> bool:
+    def _has_former_group_drained(self, placement: Placement) -> bool:
         former = former_voters(self._view, placement)
         if former and former not in self._drained:
             self._hurry(former)
@@ -348,7 +348,7 @@ class Groups:
         for group in list(self.groups.values()):
             group.step_down()
             group.heard_ms -= SILENT_MS
-        self._look_soon()
+        self._schedule_group_check()
 
     def on_disconnected(self, member: int) -> None:
         self.executor.waiting_pops.on_disconnected(member)
@@ -362,7 +362,7 @@ class Groups:
 
     def _on_awaited(self, tail: Tail) -> None:
         self._node.ports.scheduler.call_soon(partial(self._hurry, tail.voters, True))
-        self._look_soon()
+        self._schedule_group_check()
 
     def _hurry(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
         """Ask the group's leader, or a voter that can take the lead, to make the log entries stable and hand over any
@@ -384,7 +384,7 @@ class Groups:
             elif self.takes_part():
                 self._group(voters).hurry(own)
 
-    def _look_soon(self) -> None:
+    def _schedule_group_check(self) -> None:
         if self._view.has_registers or self._store.busy:
             self._task.wake(LOOK_MS)
 
@@ -396,11 +396,11 @@ class Groups:
         self._store.wake_readers()
         unfinished = [*self._store.busy, *self._forgotten_tails()]
         for tail in unfinished if self.takes_part() else ():
-            self._look_at(self._group(tail.voters), now_ms)
+            self._ensure_group_has_leader(self._group(tail.voters), now_ms)
         if has_work or unfinished or self._store.readers:
-            self._look_soon()
+            self._schedule_group_check()
 
-    def _look_at(self, group: Group, now_ms: float) -> None:
+    def _ensure_group_has_leader(self, group: Group, now_ms: float) -> None:
         tail, own = group.tail, self._node.ports.number
         silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
         if group.leader is None and not any(self._node.peers.connected(one) for one in tail.voters if one != own):
@@ -487,7 +487,7 @@ class Groups:
             group.on_stable()
         if is_accepted:
             self._follower.answer(member, message, group.tail)
-            self._look_soon()
+            self._schedule_group_check()
         else:
             self._follower.pass_on(member, message, False)
 

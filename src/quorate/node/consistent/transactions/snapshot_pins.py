@@ -43,7 +43,7 @@ _REST_OWED_MS_MAX: Final = 400
 Question = SnapshotStep | SnapshotRead
 
 
-class _Share:
+class _SnapshotState:
     """This member's state for one snapshot."""
 
     def __init__(self, number: int, bucket: bytes, heard: dict[int, int], used_ms: float) -> None:
@@ -65,7 +65,7 @@ class SnapshotPins:
         self._node = node
         self._ports = node.ports
         self._pause = pause
-        self._shares: dict[int, _Share] = {}
+        self._shares: dict[int, _SnapshotState] = {}
         self._rest_owed_ms = 0.0
         self._rest_updated_ms = self._ports.clock.monotonic_ms()
         serve(node.peers, SnapshotStep, self._answer)
@@ -120,7 +120,9 @@ class SnapshotPins:
 
     def _begin(self, number: int, stored: bytes) -> None:
         ports = self._ports
-        share = self._shares[number] = _Share(number, stored, self._frames_received(), ports.clock.monotonic_ms())
+        share = self._shares[number] = _SnapshotState(
+            number, stored, self._frames_received(), ports.clock.monotonic_ms()
+        )
         share.had_room = not self._node.read_only_mode.lacks_space
 
         def look() -> None:
@@ -136,11 +138,11 @@ class SnapshotPins:
 
         ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
 
-    def _step(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+    def _step(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         if message.stage == CLOSE:
             self._close(message.snapshot)
         elif message.stage == RESUME:
-            has_held = self._has_held(share, message.members)
+            has_held = self._was_pause_unbroken(share, message.members)
             self._resume(share)
             return SnapshotReply(message.id, Status.OK, has_held)
         elif message.stage == FREEZE and share.paused:
@@ -149,7 +151,7 @@ class SnapshotPins:
             return self._pin(share, message)
         return SnapshotReply(message.id, Status.OK)
 
-    def _pin(self, share: _Share, message: SnapshotStep) -> SnapshotReply:
+    def _pin(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         node = self._node
         view, storage = node.view, node.storage
         storage.commits.flush()
@@ -171,7 +173,7 @@ class SnapshotPins:
     def _frames_received(self) -> dict[int, int]:
         return {member: self._ports.transport.exchanged(member)[1] for member in self._node.view.other_numbers}
 
-    def _has_held(self, share: _Share, paused: list[int]) -> bool:
+    def _was_pause_unbroken(self, share: _SnapshotState, paused: list[int]) -> bool:
         """True if no transaction can have run during the pause.
 
         That requires that the pause is still in force, and that no member outside `paused` has sent anything since it
@@ -183,7 +185,7 @@ class SnapshotPins:
             member in paused or frames == share.heard.get(member) for member, frames in self._frames_received().items()
         )
 
-    def _resume(self, share: _Share) -> None:
+    def _resume(self, share: _SnapshotState) -> None:
         if share.paused:
             self._update_rest()
             share.paused = False

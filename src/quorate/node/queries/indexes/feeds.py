@@ -77,12 +77,14 @@ class Feeds(Component):
             return FeedAsk(gather.id, stored, cursor.feed, cursor.positions.get(member, Position()), request.limit)
 
         gather.send({member: question(member) for member in [own, *others]})
-        self._answer_when_applied(own, question(own), partial(gather.on_reply, own))
+        self._answer_after_pending_writes(own, question(own), partial(gather.on_reply, own))
 
     def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
-        self._answer_when_applied(member, message, partial(self._ports.transport.send, member))
+        self._answer_after_pending_writes(member, message, partial(self._ports.transport.send, member))
 
-    def _answer_when_applied(self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]) -> None:
+    def _answer_after_pending_writes(
+        self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]
+    ) -> None:
         def answer(status: Status) -> None:
             reply(self._answer(member, question) if status == Status.OK else FeedReply(question.id, status))
 

@@ -107,13 +107,13 @@ class Lookup(Component):
             )
         gather.send(questions)
         if own in questions:
-            self._answer_when_applied(questions[own], partial(gather.on_reply, own))
+            self._answer_after_pending_writes(questions[own], partial(gather.on_reply, own))
 
     def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
         if is_current(self._node.parts, member, message, age_ms, IndexReply):
-            self._answer_when_applied(message, partial(self._ports.transport.send, member))
+            self._answer_after_pending_writes(message, partial(self._ports.transport.send, member))
 
-    def _answer_when_applied(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
+    def _answer_after_pending_writes(self, question: IndexAsk, reply: Callable[[IndexReply], object]) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + question.remaining_ms
 
         def answer(status: Status) -> None:

@@ -101,7 +101,7 @@ class NotificationService:
         before, self._metadata = self._metadata, self._view.metadata
         # Deleting, replacing or converting a bucket changes its keys without a write.
         if (before.bucket_epochs, before.buckets) != (self._metadata.bucket_epochs, self._metadata.buckets):
-            self._lose()
+            self._report_lost_events()
         self.renew()
         self._follow_leases()
 
@@ -205,7 +205,7 @@ class NotificationService:
             writers = self._answered_members.union(others, *[answer.usable for answer in answers.values()])
             self._answered_members = set(answers)
             if writers - self._answered_members - {own}:
-                self._lose()
+                self._report_lost_events()
             self._confirmed = interest & self._leases[own].interest if own in self._leases else 0
             reply()
 
@@ -218,14 +218,14 @@ class NotificationService:
     def _compare(self, member: int, sequence: int) -> None:
         if self._sequences.get(member) != sequence:
             self._sequences[member] = sequence
-            self._lose()
+            self._report_lost_events()
 
     def _on_changed(self, member: int, message: KeysChanged, age_ms: float) -> None:
         self._sequences[member] = self._sequences.get(member, 0) + 1
         if self._front_end is not None:
             self._front_end.on_changes(message.changes)
 
-    def _lose(self) -> None:
+    def _report_lost_events(self) -> None:
         if self._front_end is not None:
             self._front_end.on_lost()
 

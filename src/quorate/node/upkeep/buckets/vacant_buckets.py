@@ -43,7 +43,10 @@ IDLE_INTERVAL_MS: Final = 30_000
 """The pause after a round that removed no entry. The pause ends early if another bucket is deleted."""
 ASK_TIMEOUT_MS: Final = 20_000
 SEEKS_PER_STEP: Final = 16
-_OF_A_TABLE: Final = (BucketSettings(conflicts="none"), BucketSettings(conflicts="none", placement="together"))
+_DYNAMODB_TABLE_SETTINGS: Final = (
+    BucketSettings(conflicts="none"),
+    BucketSettings(conflicts="none", placement="together"),
+)
 """The settings that DynamoDB's CreateTable gives a bucket."""
 
 
@@ -185,14 +188,14 @@ class VacantBuckets(Component):
                     found.add(ranges[at][1])
                     at += 1
                 else:
-                    at = _first_that_reaches(key[2:], ranges, at + 1)
+                    at = _first_range_at_or_after(key[2:], ranges, at + 1)
                 seeks += 1
                 if seeks % SEEKS_PER_STEP == 0 or time.rest_ms():
                     await pause(self._ports, time.rest_ms())
         return found
 
 
-def _first_that_reaches(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) -> int:
+def _first_range_at_or_after(key: bytes, ranges: list[tuple[bytes, bytes]], at: int) -> int:
     """The index of the first of `ranges`, from index `at` on, that contains `key` or sorts after it."""
     after = bisect_left(ranges, (key,), at)
     return after - 1 if after > at and key.startswith(ranges[after - 1][0]) else after
@@ -227,7 +230,7 @@ def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> Clu
     settings = {
         name: found
         for name, found in present.buckets.buckets.items()
-        if not (found in _OF_A_TABLE and name.startswith(BUCKET_PREFIX) and name in names)
+        if not (found in _DYNAMODB_TABLE_SETTINGS and name.startswith(BUCKET_PREFIX) and name in names)
     }
     buckets = replace(present.buckets, buckets=settings)
     return replace(present.next_version(), used_bucket_epochs=table.without(names), buckets=buckets)

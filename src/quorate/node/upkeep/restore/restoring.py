@@ -36,7 +36,7 @@ from quorate.dynamo.ring.buckets import is_read_only
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
-from quorate.interface.merged_backups import Source, holds_expired_of, may_merge, outcome_of, outlives
+from quorate.interface.merged_backups import Source, holds_elements_expired_in, may_merge, outcome_of, outlives
 from quorate.interface.store import Admin, RestoredRecord
 from quorate.metadata.bucket_epochs import NOT_STAGED
 from quorate.metadata.view import NodeView
@@ -91,7 +91,7 @@ class RestoreService(Component):
         elif refusal := self._refusal():
             reply(refusal)
         else:
-            self._storage.epochs.pass_over(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
+            self._storage.epochs.skip_epochs_past(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
 
     def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         held = self._node.write_holds.hold(bucket, duration_ms)
@@ -252,7 +252,7 @@ class RestoreService(Component):
         """Keep the expired collection elements in `write` if a replica has extended their TTL. Returns False if that is
         unknown, because a replica did not answer."""
         record = write.reviving
-        if record is None or not holds_expired_of(record, copies, now_ms):
+        if record is None or not holds_elements_expired_in(record, copies, now_ms):
             return True
         others = [member for member in write.placement.all_replicas if member != self._ports.number]
         replies = await self._asked_for_copies(write, version, others)

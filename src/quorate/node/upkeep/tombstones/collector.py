@@ -58,7 +58,7 @@ from quorate.values.registers.registers import pending_in
 
 _ROOM_INTERVAL_MS = 1_000.0
 _FLIGHT_INTERVAL_MS = 20.0
-_REMEMBERED_QUIET_TIMES = 10
+_CONFIRMATION_KEPT_FACTOR = 10
 """A member forgets its confirmation if no second round comes within this multiple of `collect_quiet_ms`."""
 _RETRY_INTERVAL_MS = 1_000.0
 _TIMER_TOLERANCE_MS = 5.0
@@ -321,7 +321,7 @@ class TombstoneCollector(Component):
     def _remember(self, member: int, stamp: int, now_ms: float) -> None:
         remembered = self._confirmed_ms
         remembered[member, stamp] = now_ms
-        oldest_ms = now_ms - _REMEMBERED_QUIET_TIMES * self._ports.options.collect_quiet_ms
+        oldest_ms = now_ms - _CONFIRMATION_KEPT_FACTOR * self._ports.options.collect_quiet_ms
         while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
             remembered.popitem(last=False)
 

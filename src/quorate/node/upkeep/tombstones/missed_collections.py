@@ -39,7 +39,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, ReadReply, Write, WriteReply
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties
 from quorate.dynamo.versions.record import decode_record
-from quorate.metadata.current_ring import HESITATION_MS
+from quorate.metadata.current_ring import RESTORED_HOST_WAIT_MS
 from quorate.net.messages import Status
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -93,7 +93,7 @@ class MissedCollections(Component):
         """Resume an interrupted removal of outdated records, once peers have had time to connect. Raises
         `StorageError`.
         """
-        self._due_ms = self._ports.clock.monotonic_ms() + HESITATION_MS
+        self._due_ms = self._ports.clock.monotonic_ms() + RESTORED_HOST_WAIT_MS
         flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
         self._missed_flags = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
         missed = range(self._view.ring.partitions) if self._missed_flags else self._storage.stamps.missed
@@ -192,7 +192,7 @@ class MissedCollections(Component):
     async def _clean_partitions(self) -> None:
         """Try to clean each partition that is out of service, and return the cleaned ones to service."""
         for partition in list(self._bootstrap.held_back):
-            if await self._without_old_copies(partition):
+            if await self._remove_old_copies(partition):
                 self._release(partition)
         self._catch_up()
         if self._missed_flags and not self._bootstrap.held_back:
@@ -224,7 +224,7 @@ class MissedCollections(Component):
 
     # --- getting rid of old copies ---
 
-    async def _without_old_copies(self, partition: int) -> bool:
+    async def _remove_old_copies(self, partition: int) -> bool:
         """Remove a partition's records and hints that the other replicas have deleted. False if it must be retried."""
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version

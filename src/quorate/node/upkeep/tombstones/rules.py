@@ -53,7 +53,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.replica.tombstones.stamps import time_of
 from quorate.values.collections import reset_trees
-from quorate.values.elements.elements import has_names, latest_time
+from quorate.values.elements.elements import has_data_elements, latest_time
 from quorate.values.expiry.key_epochs import lives
 from quorate.values.versions.algebra import live_siblings
 from quorate.values.versions.attempts import representatives
@@ -127,7 +127,7 @@ def after_collection(record: Record, horizon_ms: int) -> Record | None:
     since_ms = _dead_since_each(record.siblings)
     left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
     is_old = latest_time(record.elements) >> LOGICAL_BITS < horizon_ms
-    if has_names(record.elements):
+    if has_data_elements(record.elements):
         if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
             return None
         standing = without_losers(record.siblings)

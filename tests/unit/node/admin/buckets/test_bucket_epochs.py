@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.api.bucket_sizes import readable_sizes
+from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.dynamo.requests import GetResult, PutResult
@@ -298,7 +298,9 @@ def test_a_user_sees_only_readable_buckets_also_in_cursors() -> None:
     account: Any = SimpleNamespace(reads=lambda name: name in (b"p2", b"p7"))
     found, cursor = [], ""
     while True:
-        page = cluster.call(partial(readable_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2)))
+        page = cluster.call(
+            partial(permitted_bucket_sizes, cluster.nodes[1], account, SizesRequest(cursor=cursor, limit=2))
+        )
         found, cursor = found + [one.name for one in page.buckets], page.cursor
         if not cursor:
             break

@@ -97,7 +97,7 @@ def entered() -> MembershipCluster:
     return cluster
 
 
-def said_filled(cluster: MembershipCluster, listener: int) -> bool:
+def gossip_shows_bootstrapped(cluster: MembershipCluster, listener: int) -> bool:
     facts = cluster.nodes[listener].ring_service.gossip.facts_of(4)
     return facts is not None and facts.bootstrapped[1] == 3
 
@@ -108,7 +108,9 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
     stage."""
     cluster = entered()
     cluster.in_haste = False
-    cluster.run_until(lambda: any(said_filled(cluster, number) for number in (1, 2, 3)), "it is filled", step_ms=1)
+    cluster.run_until(
+        lambda: any(gossip_shows_bootstrapped(cluster, number) for number in (1, 2, 3)), "it is filled", step_ms=1
+    )
     assert cluster.stage(1) == Stage.READ_OLD
     transmit = cluster.transmit
     blocked = (GossipSyn, GossipDigest, GossipStates, TreeRoots)
@@ -122,7 +124,7 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
     cluster.wipe(4)
     cluster.join(4)
     cluster.world.run(15_000)
-    assert all(said_filled(cluster, number) for number in (1, 2, 3))
+    assert all(gossip_shows_bootstrapped(cluster, number) for number in (1, 2, 3))
     assert cluster.stage(1) == Stage.READ_OLD
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.until_steady()
@@ -137,7 +139,7 @@ def test_a_joining_node_counts_as_bootstrapped_only_once_its_data_is_durable() -
     engine.held_syncs = []
     cluster.world.run(10_000)
     assert (Space.META, BOOTSTRAPPED_KEY) in engine.data, "it is written down"
-    assert not any(said_filled(cluster, number) for number in (1, 2, 3, 4))
+    assert not any(gossip_shows_bootstrapped(cluster, number) for number in (1, 2, 3, 4))
     assert cluster.stage(1) == Stage.READ_OLD
     held, engine.held_syncs = engine.held_syncs, None
     for done in held:

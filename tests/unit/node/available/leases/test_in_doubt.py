@@ -27,8 +27,8 @@ from tests.unit.pop_faults import (
     TAKES,
     change_after_each_prepare,
     faults_of,
-    left_in_doubt,
-    taken_in,
+    popped_values_in_error,
+    start_pop_in_doubt,
     work_through_faults,
 )
 from tests.unit.redis_cluster import (
@@ -105,7 +105,7 @@ def test_a_pop_in_doubt_returns_only_data_that_no_other_client_has_popped(
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_key(f"{creation}; wait 10; PING"))
-    client = left_in_doubt(cluster, take)
+    client = start_pop_in_doubt(cluster, take)
     assert not isinstance(cluster.call(cluster.second, on_key(meanwhile)), Exception)
     cluster.heal()
     assert flatten(reply_of(cluster, client)) == wanted
@@ -159,7 +159,7 @@ def test_getdel_of_a_constantly_changing_key_keeps_the_value_written_after_its_p
 def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "SPOP @")
+    client = start_pop_in_doubt(cluster, "SPOP @")
     cluster.call(cluster.second, on_key(meanwhile))
     others = sorted(set(cluster.nodes) - {cluster.first})
     for node in others:
@@ -178,7 +178,7 @@ def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
 def test_a_pop_in_doubt_gets_nothing_if_another_pop_took_its_element_after_replicas_restarted() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "SPOP @")
+    client = start_pop_in_doubt(cluster, "SPOP @")
     others = sorted(set(cluster.nodes) - {cluster.first})
     for node in others:
         cluster.kill(node)
@@ -196,7 +196,7 @@ def test_a_pop_in_doubt_gets_nothing_if_another_pop_took_its_element_after_repli
 def test_the_element_of_a_disconnected_client_is_put_back_with_its_ttl(creation, take, state, is_taken) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key(f"{creation}; EXPIRE @ 1000; wait 10; PING"))
-    client = left_in_doubt(cluster, take)
+    client = start_pop_in_doubt(cluster, take)
     client.connection.connection_lost(None)
     cluster.call(cluster.second, on_key(take if is_taken else "PING"))
     cluster.heal()
@@ -209,9 +209,9 @@ def test_the_element_of_a_disconnected_client_is_put_back_with_its_ttl(creation,
 def test_a_pop_without_a_majority_stops_waiting_and_returns_its_data_in_the_error() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     cluster.world.run(TAKE_IN_DOUBT_MS_MAX)
-    assert taken_in(client.replies()[0]) == [b"job"]
+    assert popped_values_in_error(client.replies()[0]) == [b"job"]
 
 
 @pytest.mark.sources
@@ -221,10 +221,10 @@ def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_completion_recor
     monkeypatch.setattr(completion_store, "COMPLETION_RANGES_MAX", 4)
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     cluster.call(cluster.second, on_key("; ".join(["GETDEL @; SET @ next"] * 5)))
     cluster.heal()
-    assert taken_in(reply_of(cluster, client)) == [b"job"]
+    assert popped_values_in_error(reply_of(cluster, client)) == [b"job"]
 
 
 @pytest.mark.slow
@@ -241,7 +241,7 @@ def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() 
 
     assert not leaves_completion_records()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     cluster.heal()
     assert reply_of(cluster, client) == b"job" and leaves_completion_records() and stored()
     cluster.world.run(COMPLETIONS_KEPT_MS + 2_000)
@@ -384,7 +384,7 @@ def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
 def test_a_stopping_node_waits_for_a_getdel_whose_outcome_is_unknown() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client = left_in_doubt(cluster, "GETDEL @")
+    client = start_pop_in_doubt(cluster, "GETDEL @")
     assert client.server.pops_in_flight == 1
     cluster.heal()
     assert reply_of(cluster, client) == b"job" and client.server.pops_in_flight == 0
@@ -418,7 +418,7 @@ def test_each_increment_is_reset_once_through_random_faults(layout: Callable[...
     replies = work_through_faults(cluster, seed, "GETDEL @")
     drained = sum(int(one) for one in [*replies, cluster.call(1, on_key("GET @"))] if isinstance(one, bytes))
     done, unknown = sum(isinstance(one, int) for one in replies), sum("UNKNOWN" in str(one) for one in replies)
-    assert not any(map(taken_in, replies)) and 7 * done <= drained <= 7 * (done + unknown)
+    assert not any(map(popped_values_in_error, replies)) and 7 * done <= drained <= 7 * (done + unknown)
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.interface.store import Admin, MembershipChange
 from quorate.node.available.leases.messages import CompletionsAsk, CompletionsWrite, TakePrepareReply
-from tests.unit.pop_faults import left_in_doubt, taken_in
+from tests.unit.pop_faults import popped_values_in_error, start_pop_in_doubt
 from tests.unit.redis_cluster import RedisCluster, drop, on_key, reply_of, send, tagged_cluster
 from tests.unit.resp_session import Session
 
@@ -160,7 +160,7 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
 def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client, others = left_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]
+    client, others = start_pop_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]
     snapshots = {node: dict(cluster.engines[node].data) for node in others}
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
     for node in others:
@@ -168,4 +168,4 @@ def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> 
         cluster.set_back(node, snapshots[node], machine_restarts=False)
     cluster.come_back(*others)
     cluster.heal()
-    assert taken_in(reply_of(cluster, client)) == [b"job"]
+    assert popped_values_in_error(reply_of(cluster, client)) == [b"job"]

@@ -8,7 +8,7 @@ import pytest
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe
 from quorate.dynamo.gossip.peers import LATE_MS
-from quorate.dynamo.gossip.silence import ASIDE_MS_MAX, SILENCE_FACTOR, SILENT_MS, Silence
+from quorate.dynamo.gossip.silence import AVOIDED_MS_MAX, SILENCE_FACTOR, SILENT_MS, Silence
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TICKS, TICK_MS, RequestTable
@@ -57,7 +57,7 @@ def test_a_recovered_peer_is_avoided_for_the_duration_of_its_silence_up_to_a_lim
     silence.update({}, {}, 4, 1_060.0)
     assert silence.peers == {}
     silence.update({2: 30_000.0}, {}, 4, 50_000.0)
-    silence.update({}, {}, 4, 50_000.0 + ASIDE_MS_MAX)
+    silence.update({}, {}, 4, 50_000.0 + AVOIDED_MS_MAX)
     assert silence.peers == {}
 
 

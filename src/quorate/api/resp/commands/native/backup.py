@@ -166,7 +166,7 @@ def _check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
 
     async def check() -> bytes:
         stored = await for_each(call, rows, is_stored)
-        return replies.json({"differing": [place for place, is_there in enumerate(stored) if not is_there]})
+        return replies.json({"differing": [place for place, key_exists in enumerate(stored) if not key_exists]})
 
     call.run(check(), call.reply)
 

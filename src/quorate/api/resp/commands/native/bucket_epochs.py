@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.arguments import Convert, cursor, integer, integer_option
-from quorate.api.bucket_sizes import readable_sizes
+from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
@@ -49,7 +49,7 @@ def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
         ]
         pending.fill(replies.json({"buckets": buckets, "cursor": page.cursor or None, "complete": page.complete}))
 
-    readable_sizes(connection.store, connection.account, request, pending.unless_failed(on_page))
+    permitted_bucket_sizes(connection.store, connection.account, request, pending.unless_failed(on_page))
 
 
 def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:

@@ -133,7 +133,7 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
         options = parse_options(arguments, 2, _GET_OPTIONS)
         limit = options.get(b"TIMEOUT", NO_LIMIT)
         if b"STAGED" in options:
-            if not _may_stage(connection):
+            if not _check_staged_allowed(connection):
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(limit))
@@ -168,11 +168,11 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         operation, limit = operation_id(arguments[4]), time_limit(arguments[6])
         request = PutRequest(bucket, key, value, "", None, 0, -1, operation, connection.time_left(limit))
         if limit[2] is not None:
-            request = _as_repeat(connection, request, limit[0], limit[2])
+            request = _mark_as_retry(connection, request, limit[0], limit[2])
     else:
         options = parse_options(arguments, 3, _PUT_OPTIONS)
         if b"STAGED" in options:
-            if not _may_stage(connection):
+            if not _check_staged_allowed(connection):
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = _write_request(connection, bucket, key, value, False, options)
@@ -226,10 +226,10 @@ def _write_request(
     )
     if b"PXAT" in options:
         request = with_exact_expiry(request, options, connection.server.clock.wall_ms())
-    return request if limit[2] is None else _as_repeat(connection, request, limit[0], limit[2])
+    return request if limit[2] is None else _mark_as_retry(connection, request, limit[0], limit[2])
 
 
-def _may_stage(connection: RespConnection) -> bool:
+def _check_staged_allowed(connection: RespConnection) -> bool:
     """True if the user may use the option STAGED, which only admins may. Otherwise this also replies with an error."""
     account = connection.account
     if not account.everything:
@@ -238,7 +238,7 @@ def _may_stage(connection: RespConnection) -> bool:
     return bool(account.everything)
 
 
-def _as_repeat(connection: RespConnection, request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
+def _mark_as_retry(connection: RespConnection, request: PutRequest, limit_ms: int, age_ms: int) -> PutRequest:
     """Mark `request` as a retry. `age_ms` and `limit_ms` are its age and time limit when the client sent it."""
     if age_ms == AGE_UNKNOWN and not _is_conditional(connection, request):
         age_ms = AGE_ASSUMED

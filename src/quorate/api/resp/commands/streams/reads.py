@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, Taken, blocking, pause_among_keys
+from quorate.api.resp.blocked import Request, Taken, blocking, yield_between_keys
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.streams.syntax import (
@@ -103,7 +103,7 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
         found, wanted = [], set(chosen)
         for at, key in enumerate(keys):
             if key in wanted:
-                await pause_among_keys(inside, at)
+                await yield_between_keys(inside, at)
             if key not in wanted or (waited and not await queues.holds(inside, key, STREAM)):
                 continue
             start = after[at]
@@ -142,12 +142,12 @@ class _GroupRead:
         wanted = set(chosen)
         streams = [stream for stream in self._streams if stream[1] in wanted]
         for at, (name, key, _) in enumerate(streams):
-            await pause_among_keys(call, at)
+            await yield_between_keys(call, at)
             if await access.read(call, key, lambda stream: stream.group(self.group)) is None:
                 return Taken(no_key_or_group(name, self.group, " in XREADGROUP with GROUP option"))
         found, deliveries = [], Deliveries(self.group, [])
         for at, (name, key, after) in enumerate(streams):
-            await pause_among_keys(call, at)
+            await yield_between_keys(call, at)
             if after is not None:
                 own = await access.update(call, key, partial(self._redeliver, after))
                 found.append((name, await slices.stepped(call, entries_reply(own, call.resp3))))
