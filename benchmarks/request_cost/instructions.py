@@ -202,7 +202,7 @@ def slow_clock(folder: Path) -> list[str]:
     """Return a command prefix that runs a program under libfaketime, with a clock that `set_clocks` controls."""
     library = next(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1"), None)
     if library is None:
-        raise SystemExit("libfaketime is missing")
+        raise SystemExit("libfaketime is missing. Install it (on Debian: apt install libfaketime)")
     return [
         "env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={folder / 'clock'}", "FAKETIME_XRESET=1",
         "FAKETIME_CACHE_DURATION=1", "PYTHONHASHSEED=0",

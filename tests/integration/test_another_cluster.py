@@ -20,7 +20,7 @@ REFUSED_MS = 2_000
 """The time limit of refused calls. It must let a node answer, or the error cannot name the cause."""
 
 
-def on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
+def start_on_the_same_ports(cluster: Cluster, path: Path) -> Cluster:
     """Start a new cluster on the ports of `cluster`, which must be stopped."""
     return Cluster(plan_cluster(path, nodes=3, port=base_port(cluster.plan.cluster), engine="memory", partitions=64))
 
@@ -49,7 +49,7 @@ def test_a_client_never_writes_to_another_cluster_that_took_over_its_ports(clust
             for name, client in clients.items():
                 await client.bucket("b").put(f"before-{name}", name)
             cluster.kill_all()
-            another = on_the_same_ports(cluster, tmp_path / "another")
+            another = start_on_the_same_ports(cluster, tmp_path / "another")
             try:
                 another.start()
                 for client in clients.values():

@@ -146,7 +146,7 @@ def test_the_asynchronous_client_has_collections_too(shared_cluster: Cluster) ->
 
 
 class Http:
-    """Requests to one node."""
+    """Sends HTTP requests to one node."""
 
     def __init__(self, address: str) -> None:
         self._connection = http.client.HTTPConnection(address, timeout=EVENT_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""The checks on histories that are known to be good or bad, and the observer that gives them the dots."""
+"""Tests the simulator's checks on known good and bad histories, and the observer that records each write's dot."""
 
 from __future__ import annotations
 

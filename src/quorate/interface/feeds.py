@@ -27,7 +27,7 @@ POLL_MS: Final = 100
 WAIT_MS_MAX: Final = 5_000
 """A reader that waits for changes asks again after this long. That keeps its cursor from expiring, and limits the delay
 if a notification is lost."""
-NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on`"
+NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on BUCKET`"
 START_AGAIN: Final = "Discard what you have built from the feed, and start again without a cursor"
 REMEMBERED_KEYS_MAX: Final = 20_000
 _CHECK_BYTES: Final = 8

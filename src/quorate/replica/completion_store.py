@@ -44,7 +44,7 @@ class CompletionStore:
         self._commits = commits
         self._rows: deque[_Row] = deque()
         self._by_key: dict[bytes, deque[_Row]] = {}
-        self._size = self._last = 0
+        self._size = self._last_row = 0
         self._is_saved = False
         self._task = ports.tasks.add(
             "completion-cleanup", self._sweep, progress=lambda: f"records left: {len(self._rows):,}"
@@ -61,7 +61,7 @@ class CompletionStore:
         elif engine.report.may_have_lost_writes or engine.report.witness != Witness.AGREES:
             complete = None  # The store may have lost writes, or be an old copy.
         for row, stored in list(engine.scan(Space.META, _PREFIX, _END)):
-            self._last = int.from_bytes(row[len(_PREFIX) :], "big")
+            self._last_row = int.from_bytes(row[len(_PREFIX) :], "big")
             document = opened(stored)
             complete = None if document is None else complete
             self._remember(*((b"", []) if document is None else _decode(document)))
@@ -86,8 +86,8 @@ class CompletionStore:
 
     def add(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
         """Add the records to the current batch of writes. The caller must then call `CommitQueue.wait`."""
-        self._last += 1
-        self._commits.put_meta(_row_key(self._last), sealed(msgspec.msgpack.encode((key, completions))))
+        self._last_row += 1
+        self._commits.put_meta(_row_key(self._last_row), sealed(msgspec.msgpack.encode((key, completions))))
         self._remember(key, completions)
         if self._size > COMPLETION_RANGES_MAX:
             while self._size > COMPLETION_RANGES_MAX:
@@ -109,7 +109,7 @@ class CompletionStore:
 
     def _remember(self, key: bytes, completions: Sequence[CompletionRecord]) -> None:
         size = 1 + sum([len(one.ranges) for one in completions])
-        row = _Row(self._last, key, completions, self._ports.clock.monotonic_ms(), size)
+        row = _Row(self._last_row, key, completions, self._ports.clock.monotonic_ms(), size)
         self._rows.append(row)
         self._by_key.setdefault(key, deque()).append(row)
         self._size += size

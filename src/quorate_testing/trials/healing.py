@@ -96,8 +96,8 @@ async def _undelivered_hints(cluster: RealCluster) -> str:
     """Describe the undelivered hints. Empty if there are none."""
     kept = []
     for node in cluster.nodes.values():
-        write_replicas = (await report(cluster, node))["hints"]["homes"]
-        kept += [f"{node.name} keeps {count['hints']} for {home}" for home, count in write_replicas.items()]
+        by_replica = (await report(cluster, node))["hints"]["homes"]
+        kept += [f"{node.name} keeps {count['hints']} hints for {home}" for home, count in by_replica.items()]
     return ", ".join(kept)
 
 

@@ -516,7 +516,7 @@ def _exchanging(initiator: int, peer: int) -> TransferScenario:
         for key in (b"a", KEY, b"z"):
             assert cluster.bodies(key)[moving.target - 1] is None
     for number in cluster.nodes:
-        # The node's hints are lost, so only the exchange can bring it the delete.
+        # Drop all hints, so that only the exchange can fill the empty replica.
         lose_hints(cluster, number)
     cluster.heal()
     under_way = start_exchange(cluster, write_replicas[initiator], write_replicas[peer])

@@ -247,7 +247,7 @@ def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(
 @always_writable
 @pytest.mark.parametrize("mark", ["", " MARKED"])
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_replaced_put_that_is_retried_at_another_node_never_returns_in_any_message_order(
+def test_a_retry_of_an_overwritten_put_never_restores_its_value_in_any_message_order(
     conflicts: str, mark: str, write: str
 ) -> None:
     cluster = SlowLinks(conflicts)

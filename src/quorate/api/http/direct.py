@@ -19,8 +19,8 @@ from quorate.base.limits import HTTP_FIELDS_MAX, KIB
 
 HEAD_BYTES_MAX: Final = 4 * KIB
 BODY_BYTES_MAX: Final = 12 * KIB
-"""The largest body that is handled directly. Together with `HEAD_BYTES_MAX`, it stays within the memory that any client
-may use for a request's head."""
+"""The largest body that is handled without aiohttp. Head and body together fit into the memory that a client may use
+before it has authenticated."""
 
 _LINE: Final = "POST / HTTP/1.1\r\n"
 _HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))

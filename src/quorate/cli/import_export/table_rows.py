@@ -64,7 +64,9 @@ class TableTarget:
                 f"there is no table '{self._name}'. Create it first, such as with `aws dynamodb create-table`"
             )
         if table.stream is not None:
-            raise CallerError(f"the stream of '{self._name}' would lack the imported items. Enable it after the import")
+            raise CallerError(
+                f"the stream of '{self._name}' would lack the imported items. Disable it, import, and enable it again"
+            )
         keys = [name for name, _ in table.key_schema]
         if key_field is not None and key_field.casefold() not in map(str.casefold, keys):
             raise CallerError(f"the key of table '{self._name}' is {' and '.join(keys)}. Leave out --key")

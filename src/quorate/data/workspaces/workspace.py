@@ -135,7 +135,7 @@ class Workspace:
         """The total size of the latest string written to each key."""
         self._string_sizes: dict[Key, int] = {}
         self._fetched = fetched or Fetched(lambda: 0.0)
-        self._draws = 0
+        self._random_numbers_used = 0
         self._writes: list[PutRequest] | None = None
         self._pages: dict[Key, PageSet] = {}
         self._made_max = _MADE_PAGES_MIN
@@ -227,10 +227,10 @@ class Workspace:
 
     def random(self) -> float:
         draws = self._fetched.draws
-        if self._draws == len(draws):
+        if self._random_numbers_used == len(draws):
             draws.append(self._fetched.random())
-        self._draws += 1
-        return draws[self._draws - 1]
+        self._random_numbers_used += 1
+        return draws[self._random_numbers_used - 1]
 
     def has_written(self) -> bool:
         return any(draft.written for draft in self._drafts.values())

@@ -82,8 +82,8 @@ class MovedCopy(Component):
             missing = [member for member in write_replicas if not peers.usable(member)]
             if len(write_replicas) - len(missing) < majority(len(write_replicas)):
                 message = (
-                    f"this command needs a majority of the new key's replicas in {shown_region(region)}, or losing "
-                    "another region could lose the value. Nothing was moved: try again later, or copy the data now "
+                    f"too few of the new key's replicas in {shown_region(region)} are reachable. A move needs a "
+                    "majority there. Nothing was moved: try again later, or copy the data now "
                     "and remove the original later"
                 )
                 return peers.failure("unavailable", message, missing)

@@ -184,8 +184,8 @@ class _Watchers:
         self._woken: dict[bytes, _Id] = {}
         """Storage key → the watch that was woken last, until its node responds or times out."""
         self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
-        """For each storage key, the replies to pushes that wait for the woken clients. Each maps to the version that
-        those clients must read first, or to None while the push may still be a transaction's pending write.
+        """For each storage key, the delayed replies to writes such as LPUSH. Each maps to the version that
+        the blocked clients must read first, or to None while the push may still be a transaction's pending write.
         """
         self._due: set[bytes] = set()
         self._task = self._ports.tasks.add("watch-cleanup", self._sweep)

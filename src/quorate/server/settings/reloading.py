@@ -1,6 +1,6 @@
 """Reloads the configuration file of a running node on SIGHUP.
 
-Limits, names and logging change immediately. Other settings are fixed at the start or stored in the ring; the log
+The `RELOADABLE` settings change immediately. Other settings are fixed at the start or stored in the ring; the log
 reports such changes and the next step. An invalid file changes nothing.
 
 Changing a member's host, zone or weight moves data, so the node leaves that to the operator, who can review each plan.

@@ -155,7 +155,7 @@ class Key:
         self._overrule_unseen()
 
     def _overrule_unseen(self) -> None:
-        """Under last-write-wins, a write that replaces or empties the key may beat concurrent strings."""
+        """Under last-write-wins, explore both outcomes: this write discards the unseen siblings, or leaves them."""
         if self._step.conflicts == "lww" and self._step.unseen and not self.choose.maybe():
             self._step.overruled.update(fact for fact in self._step.unseen if fact.key == self.name)
 

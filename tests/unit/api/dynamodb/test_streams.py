@@ -119,7 +119,7 @@ def test_the_stream_of_a_table_in_one_region_is_not_copied_to_another() -> None:
         cluster.records(arn)
 
 
-def test_background_maintenance_finishes_copying_a_long_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_maintenance_archives_the_long_stream_of_a_deleted_table(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalog, "_COPY_MS", 0)
     monkeypatch.setattr(deleted_streams, "_PAGES_PER_STEP", 2)
     cluster = TableCluster(1)

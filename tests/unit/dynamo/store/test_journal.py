@@ -83,7 +83,7 @@ def test_recovery_from_a_power_failure_reads_no_records(keys):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.extended
-def test_a_crash_at_any_step_of_a_checkpoint_leaves_exact_trees(seed):
+def test_hash_trees_match_the_records_after_a_crash_at_any_step_of_a_checkpoint(seed):
     cluster, rng = filled(0, size=1, partitions=64), random.Random(seed)
     for counter in range(1, 150):
         for key in rng.sample(names(200), 10):

@@ -26,7 +26,7 @@ from quorate.net.address import split_address
 
 Fields = dict[str, object]
 
-_COUNT_WAIT_MS: Final = 100
+_KEY_COUNT_WAIT_MS: Final = 100
 _COUNT_WAIT_IF_ASKED_MS: Final = 5_000
 _system_memory_bytes: Final = cache(memory_bytes)
 
@@ -188,7 +188,7 @@ async def info(call: Call, arguments: list[bytes]) -> bytes:
     chosen = [title for title in _SECTIONS if title in named or ("default" in wanted and title != "Commandstats")]
     server = call.connection.server
     if "Keyspace" in chosen:
-        patience_ms = _COUNT_WAIT_IF_ASKED_MS if "Keyspace" in named else _COUNT_WAIT_MS
+        patience_ms = _COUNT_WAIT_IF_ASKED_MS if "Keyspace" in named else _KEY_COUNT_WAIT_MS
         await steps.Wait[None](lambda resume: server.key_counts.refresh(patience_ms, partial(resume, None)))
     sections = [_section(title, _SECTIONS[title](server, call.account)) for title in chosen]
     return replies.bulk("\r\n".join(sections).encode())

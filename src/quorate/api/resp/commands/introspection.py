@@ -125,7 +125,9 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.reply(replies.OK)
         return
     if action != b"GET" or not 3 <= len(arguments) <= 2 + _PATTERNS_MAX:
-        raise CallerError("CONFIG takes GET pattern, SET name value, or RESETSTAT")
+        raise CallerError(
+            f"CONFIG takes GET pattern, SET name value, or RESETSTAT, and at most {_PATTERNS_MAX} patterns"
+        )
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
         **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},

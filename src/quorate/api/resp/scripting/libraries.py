@@ -71,7 +71,7 @@ def compile_library(scripts: Scripts, code: bytes) -> Library:
     if not functions:
         raise CallerError("No functions registered")
     if len({one.name.lower() for one in functions}) < len(functions):
-        raise CallerError("Function already exists in the library")
+        raise CallerError("Function already exists in the library: two of its functions have the same name")
     return Library(name.decode(), code, functions)
 
 

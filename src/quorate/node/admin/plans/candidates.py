@@ -132,7 +132,7 @@ class Candidates(Component):
             by = ", ".join(self._peers.names(present[former.number]))
             text = (
                 f"a member named '{former.name}' is running at {former.peer_address} and answered {by} just now. "
-                "Start a new node with another --name. To give this one an empty disk, stop it first"
+                "Start a new node with another --name. To give that member an empty disk, stop it first"
             )
             return replace(reply, refused=text)
         if 2 * tried <= others:

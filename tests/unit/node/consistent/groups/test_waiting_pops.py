@@ -100,7 +100,7 @@ def test_a_waiting_pop_takes_one_element_while_the_leader_changes(after_ms, faul
 
 
 @pytest.mark.parametrize("after_ms", [0, 2, 4, 6, 8])
-def test_an_unblocked_worker_gets_no_later_element(after_ms):
+def test_a_pop_cancelled_by_client_unblock_takes_no_later_element(after_ms):
     cluster = GroupCluster()
     worker, admin = cluster.client(2), cluster.client(2)
     number = worker.call("CLIENT", "ID")
