@@ -138,9 +138,9 @@ def test_an_interrupted_trial_leaves_no_process(tmp_path: Path) -> None:
 WATCHED_TRIAL = """
 import asyncio, json
 from quorate_testing.trials import run
-from quorate_testing.trials.nemesis import NEMESES, Scene
+from quorate_testing.trials.nemesis import NEMESES, FaultTarget
 
-async def wait_for_ever(scene: Scene) -> None:
+async def wait_for_ever(scene: FaultTarget) -> None:
     scene.cluster.nodes[2].pause()
     print(json.dumps([node._process.pid for node in scene.cluster.nodes.values()]), flush=True)
     await asyncio.Event().wait()

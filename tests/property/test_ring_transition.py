@@ -9,7 +9,7 @@ from random import Random
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
@@ -333,14 +333,15 @@ def test_placements_are_correct_in_every_stage(seed: int) -> None:
 
 @examples(20)
 @given(st.integers(0, 10**9), st.sampled_from([DEFAULT, Quorum(3, 1, 3), Quorum(2, 2, 1)]))
+@example(844, DEFAULT)
 def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) -> None:
     rng = Random(seed)
     rings = versions(rng, 2, [quorum])
     finished = False
     for partition in (0, 5, 11):
         model = Model(rings, quorum, partition=partition)
-        for _ in range(20):
-            wrong, last = run_random_schedule(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, 400)
+        for steps in [400] * 20 + [4_000] * 2:
+            wrong, last = run_random_schedule(model, tuple(rng.randrange(len(rings)) for _ in range(3)), rng, steps)
             assert wrong == "", wrong
             finished |= last.decided == len(rings) - 1
     assert finished, "some schedule gets through both plans"

@@ -65,7 +65,7 @@ def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
     reached: dict[str, int] = {}
     operations: dict[str, int] = {}
     durabilities = set()
-    for seed in range(20):
+    for seed in range(40):
         outcome = run(seed, OPTIONS)
         assert outcome.violations == [], replay_command(seed, OPTIONS)
         durabilities.add(outcome.durability)

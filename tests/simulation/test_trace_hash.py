@@ -48,5 +48,5 @@ def test_recording_a_transcript_does_not_change_the_run() -> None:
 @pytest.mark.slow
 def test_every_option_affects_the_trace_hash() -> None:
     base = run(2, SHORT).trace_hash
-    for change in ({"seconds": 3}, {"nodes": 4}, {"clients": 4}, {"keys": 4}, {"faults": ()}):
+    for change in ({"seconds": 10}, {"nodes": 4}, {"clients": 4}, {"keys": 4}, {"faults": ()}):
         assert run(2, replace(SHORT, **change)).trace_hash != base, change

@@ -701,7 +701,11 @@ class MixedSimulation:
 
     def _replicas_agree(self, name: tuple[bytes, bytes]) -> bool:
         key = self.cluster.locate(*name)
-        stored = [self.cluster.stored(number, key) for number in self.cluster.rings.write_replicas(key)]
+        replicas = self.cluster.rings.write_replicas(key)
+        nodes = [self.cluster.machines[number].node for number in replicas]
+        if any(node is not None and node.storage.tails.has_key(key) for node in nodes):
+            return False  # The latest write is only in its group's log.
+        stored = [self.cluster.stored(number, key) for number in replicas]
         return len({one and unpack(key, one)[2] for one in stored}) == 1
 
     def _is_only_on_replicas(self, subject: KeyUnderTest) -> bool:

@@ -75,7 +75,7 @@ def test_a_region_cannot_leave_while_it_alone_stores_a_bucket() -> None:
         set_bucket(cluster, b"carts", regions="eu")
         cluster.until_steady()
         message = refusal(cluster, leaving)
-        assert "only eu keeps bucket 'carts'" in message
+        assert "only eu stores bucket 'carts'" in message
         assert "`quorate bucket set carts regions=us`" in message
         set_bucket(cluster, b"carts", regions="us")
         cluster.until_steady()
