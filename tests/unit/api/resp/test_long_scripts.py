@@ -218,7 +218,8 @@ def test_a_long_script_works_in_a_transaction_and_in_another_database() -> None:
     ],
 )
 def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
+    if "large" not in rest:  # A script that sends too much must not run out of time first.
+        monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
     client = Clients().client()
     cause = "transaction_bytes_max" if "large" in rest else "the script has run for too long"
     assert cause in answer(client, "EVAL", COUNT + rest, 1, "n")
