@@ -218,7 +218,7 @@ lowest: $(RELEASE_TOOLS)
 	$(LOWEST_INSTALL) --resolution lowest-direct --only-binary :all: -r pyproject.toml
 	$(LOWEST_INSTALL) --constraints requirements/dev.txt hypothesis pytest pytest-timeout pyyaml redis
 	$(LOWEST_INSTALL) --no-deps -e .
-	build/lowest/bin/python -m pytest -q $(or $(ARGS),-m "not slow" $(LOWEST_TESTS))
+	QUORATE_PURE=1 build/lowest/bin/python -m pytest -q $(or $(ARGS),-m "not slow" $(LOWEST_TESTS))
 
 # Of an environment that has what a node needs and nothing else.
 sbom: $(RELEASE_TOOLS)

@@ -282,3 +282,18 @@ def test_requests_are_refused_as_overloaded_if_too_many_wait_or_the_disk_hangs()
     assert [one.kind for one in replies] == ["overloaded"] * 3
     cluster.world.run(2 * COLD_WAIT_MS_MAX)
     assert [one.kind for one in replies] == ["overloaded"] * (COLD_REQUESTS_MAX + 3)
+
+
+@pytest.mark.parametrize("write", ["MSET {keys}", "EVAL return(redis.call('MSET',unpack(ARGV))) 1 b:k0 {keys}"])
+@pytest.mark.every_case
+def test_a_transaction_commits_promptly_although_its_keys_evict_each_other(write):
+    cluster = RedisCluster(anti_entropy=False)
+    assert not isinstance(cluster.call(1, "KV.BUCKET b conflicts=none placement=together"), Exception)
+    cluster.world.run(1_000)
+    for number in cluster.nodes:
+        reads = cluster.engines[number].reads
+        reads._rows_max = 2
+        reads.set_latency(READ_MS)
+    assert cluster.call(1, write.format(keys=members("b:k# #", 8))) == b"OK"
+    assert sum(engine.reads.waited_ms for engine in cluster.engines.values()) > 0, "the keys were evicted"
+    assert cold_reads(cluster) < 200

@@ -80,6 +80,8 @@ class Job:
         """The pages that were prepared in steps for the first request, a large write."""
         self.precomputations = 0
         self.disk_waits = 0
+        self.warmed: set[bytes] = set()
+        """The keys that it has waited for. It never waits for one again, because they may keep evicting each other."""
         self.is_paused = False
         self.awaits_former_group = False
 
@@ -130,6 +132,7 @@ class Executor:
         self.waiting_pops = WaitingPops(node)
         self._programs_ms = 0.0
         self._cold_reads = node.storage.cold_reads
+        self._warmed: set[bytes] = set()
         self._may_wait = False
         """True if the running job should pause instead of reading the disk."""
 
@@ -149,7 +152,7 @@ class Executor:
             fail(node, batch, "unavailable", f"too many replicas are read-only: {', '.join(node.peers.names(full))}")
             del requests[:count]
             return True
-        self._may_wait = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX
+        self._may_wait, self._warmed = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX, job.warmed
         try:
             if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
                 return False
@@ -322,7 +325,7 @@ class Executor:
         keys.is_held = self._lock_table.holds_off(key, 0)
         if keys.first is not None and key == keys.first.key:
             return None if keys.is_held else keys.first
-        if self._may_wait and self._cold_reads.cold_for([key], True):
+        if self._may_wait and key not in self._warmed and self._cold_reads.cold_for([key], True):
             keys.cold.append(key)
             return None
         held = latest_record(self._registers, leader.tail, leader, key)
@@ -362,8 +365,10 @@ class Executor:
 
     def _awaits_disk(self, job: Job, keys: list[bytes]) -> bool:
         """Pause the job if any of `keys` must be read from disk. The job's own key was loaded on arrival."""
+        keys = [key for key in keys if key not in job.warmed]
         if not self._cold_reads.cold_for(keys, True):
             return False
+        job.warmed.update(keys)
         self._cold_reads.records(keys, True).start(partial(self._after_disk, job))
         return True
 
