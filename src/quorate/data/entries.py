@@ -45,6 +45,8 @@ _SEARCHED_ROWS_MAX: Final = 2_000
 
 
 class Row(NamedTuple):
+    """One member of a collection, as the dashboard lists it."""
+
     name: bytes
     """A hash field, a set member, a list index or a stream id."""
     value: ElementValue | list[bytes]
@@ -53,6 +55,8 @@ class Row(NamedTuple):
 
 
 class Contents(NamedTuple):
+    """One page of a collection's members."""
+
     total: int
     """The number of members in the whole key, or a HyperLogLog's estimate."""
     rows: list[Row]

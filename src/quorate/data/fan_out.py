@@ -36,6 +36,8 @@ async def for_each(session: Session, items: Sequence[Item], operation: Callable[
 
 
 class _FanOut:
+    """Tracks the running and finished operations of one `for_each`."""
+
     def __init__(self, session: Session, items: Sequence[Any], operation: Callable[[Any], Operation[Any]]) -> None:
         self._memory = session.database.memory
         may_wait = session.workspace is None or not (session.in_script or session.workspace.at_leader)

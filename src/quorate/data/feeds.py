@@ -63,7 +63,7 @@ async def changes(
     values: bool = True,
     is_partial: bool = False,
 ) -> ChangesPage:
-    """Up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
+    """Read up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
     identity, now_ms, read_ms = _identity(node, bucket), session.now_ms(), session.database.clock.monotonic_ms()

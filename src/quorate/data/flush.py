@@ -98,7 +98,7 @@ class Flush:
         return Flushed((deleted or 0) + (0 if is_done else await self._delete_listed(always_writable)), self._dropped)
 
     def _scope(self, is_transactional: bool) -> _Scope:
-        """The `conflicts=none` buckets to empty, or the always-writable ones."""
+        """Select the buckets to empty: those with `conflicts=none` if `is_transactional`, else the others."""
 
         def is_wanted(bucket: bytes) -> bool:
             return self._should_flush(bucket) and self._is_transactional(bucket) == is_transactional

@@ -43,6 +43,7 @@ class Query(NamedTuple):
 
     bucket: bytes
     name: str
+    """The name of the index."""
     value: bytes | None = None
     start: bytes | None = None
     stop: bytes | None = None
@@ -50,11 +51,13 @@ class Query(NamedTuple):
     limit: int = 100
     cursor: str = ""
     values: bool = False
+    """True if the page includes each key's value."""
     partial: bool = False
+    """True if the client accepts an incomplete page when too few replicas answer."""
 
 
 async def query(session: Session, node: Store, request: Query) -> KeysPage:
-    """A page of keys, ordered by the field and then by key."""
+    """Return a page of keys, ordered by the field and then by key."""
     bucket = request.bucket
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
@@ -84,7 +87,7 @@ async def read_listed(session: Session, key: Key, incomplete: bool) -> GetResult
 
 
 async def value_to_send(session: Session, key: Key, result: GetResult) -> GetResult:
-    """A key's whole value, or only its context if it is a collection that is too large for one reply.
+    """Return a key's whole value, or only its context if it is a collection that is too large for one reply.
 
     Raising an error instead would keep a query or change feed from ever getting past that key.
     """
@@ -132,7 +135,10 @@ def _range_after_cursor(span: IndexRange, cursor: str, tag: bytes) -> IndexRange
 
 
 class Hit(NamedTuple):
+    """A key whose current value matches the query."""
+
     place: bytes
+    """The hit's position in the index: its term, followed by its key."""
     key: bytes
     result: GetResult
 

@@ -1,7 +1,7 @@
 """Queues the blocked clients of this node that wait for a key to change, in order of arrival.
 
-Clients that wait for the same thing form a line. Only the first tries to pop, because if it finds nothing, so would the
-others. A line has one watch on its key, so an idle line costs one read a second, whatever its length.
+Clients that wait for the same thing form a queue. Only the first tries to pop, because if it finds nothing, so would
+the others. A queue has one watch on its key, so an idle queue costs one read a second, whatever its length.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ class Waiter(Protocol):
     """The Unix time at which the client began to wait. It is 0 for a client that only reads, which need not wait for
     its turn."""
 
-    def serve(self, line: Line) -> None:
-        """Try to pop from `line.key`, and then call one of the line's `on_…` methods."""
+    def serve(self, queue: Line, /) -> None:
+        """Try to pop from `queue.key`, and then call one of the queue's `on_…` methods."""
 
 
 class Lines:
-    """All lines of blocked clients on one node, by their key and by what they wait for."""
+    """All queues of blocked clients on one node, by their key and by what they wait for."""
 
     def __init__(self, store: KeyStore, scheduler: Scheduler) -> None:
         self.store = store
@@ -63,21 +63,21 @@ class Lines:
         self.open: dict[tuple[Key, Hashable], Line] = {}
 
     def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
-        """Add `waiter` to the line of clients that want the same thing from `key`. `seen` is the version of the key in
-        which the waiter found nothing."""
-        line = self.open.get((key, wanted))
-        if line is None:
-            line = self.open[key, wanted] = Line(self, key, wanted, seen)
-        line.add(waiter)
-        return line
+        """Add `waiter` to the queue of clients that want the same thing from `key`. `seen` is the version of the key
+        in which the waiter found nothing."""
+        queue = self.open.get((key, wanted))
+        if queue is None:
+            queue = self.open[key, wanted] = Line(self, key, wanted, seen)
+        queue.add(waiter)
+        return queue
 
 
 class Line:
-    """The clients that wait for the same thing from one key. A line closes when it is empty and no attempt runs."""
+    """The clients that wait for the same thing from one key. A queue closes when it is empty and no attempt runs."""
 
-    def __init__(self, lines: Lines, key: Key, wanted: Hashable, seen: Context) -> None:
+    def __init__(self, queues: Lines, key: Key, wanted: Hashable, seen: Context) -> None:
         self.key = key
-        self._lines = lines
+        self._lines = queues
         self._wanted = wanted
         self._seen = seen
         self._waiters: dict[Waiter, None] = {}
@@ -113,7 +113,7 @@ class Line:
             self._wait()
 
     def on_left(self) -> None:
-        """Report that the client being served has left the line, so that the next client gets its turn."""
+        """Report that the client being served has left the queue, so that the next client gets its turn."""
         self._is_serving = False
         self._wait()
 

@@ -110,10 +110,13 @@ class PeerConnection:
         channel: bytes = b"",
     ) -> None:
         self._channel = channel
+        """For an incoming connection, the hash of this node's certificate. Otherwise empty."""
         self.dialled = dialled
+        """The member that this node has dialled, or None for an incoming connection."""
         self.member = 0
         """The peer's member number. 0 until it is admitted, and for a candidate."""
         self.candidate = False
+        """True if the peer is not a member, and asks to join."""
         self.ended = False
         self.counters = PeerCounters()
         self.opened_ms = clock.monotonic_ms()

@@ -47,6 +47,7 @@ class Dialer:
     rng: Rng
     on_failure: Callable[[Member, Exception], None]
     eager: bool
+    """True to redial promptly, and False to redial only occasionally because the peer is expected to dial."""
     elsewhere: Callable[[Member, int], str]
     """Given the member and the number of failed attempts, returns another address to try, or "" for the ring's."""
     _failures: int = 0

@@ -28,6 +28,7 @@ class Roster:
         """This node's own entry in the ring, or None if it is not a member."""
         self._own_number = own_number
         self._guests: dict[int, Member] = {}
+        """The admitted peers that have joined in a newer ring than this node's, by member number."""
         self._recently_removed: dict[int, Member] = {}
         self._departed_ids: set[str] = set()
         self._highest = own_number

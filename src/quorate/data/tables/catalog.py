@@ -128,7 +128,7 @@ class Catalog:
         return self._buckets[1]
 
     async def all(self, session: Session, after: str = "", count: int = COUNT_MAX) -> list[Table]:
-        """The first `count` tables after the name `after` that the user may read, sorted by name."""
+        """List the first `count` tables after the name `after` that the user may read, sorted by name."""
         await self._confirm_ring()
         buckets = [one for one in self.buckets() if session.account.reads(one) and self._may_hold_table(one)]
         # Bucket names sort in the same order as table names, except for truncated ones, which contain `~`.

@@ -64,9 +64,12 @@ class Attempt(msgspec.Struct):
 
 
 class _Completion(msgspec.Struct, array_like=True, gc=False):
+    """Records that one request has updated an item, with the reply to send to its retries."""
+
     request_id: str
     at_ms: int
     by_retry: bool
+    """True if a retry applied the update, and not the first attempt."""
     reply: msgspec.Raw
 
 
@@ -165,6 +168,7 @@ class _TokenUse(msgspec.Struct, array_like=True):
     request_id: str
     at_ms: int
     by_retry: bool
+    """True if a retry used the token, and not the first attempt."""
 
 
 _TOKEN_USES: Final[msgspec.json.Decoder[str | _TokenUse]] = msgspec.json.Decoder(str | _TokenUse)

@@ -21,6 +21,7 @@ class TableError(CallerError):
         """The message for scans, batched writes and transactions, which DynamoDB validates with older code."""
 
     def formerly(self, wording: str) -> Self:
+        """Set `older_wording`, and return this error."""
         self.older_wording = wording
         return self
 

@@ -74,7 +74,7 @@ async def read_page(
     limit: int,
     segment: tuple[int, int] = (0, 1),
 ) -> reads.Page:
-    """The first items in a range of an index, in its order. `partition_key` is None for a scan."""
+    """Read the first items in a range of an index, in its order. `partition_key` is None for a scan."""
     collection = table.collection_prefix(comparable(partition_key)) if index.local and partition_key else b""
     for declared in filter(_declaration(index).is_like, node.indexes.declared(table.bucket)):
         end = places.prefix + places.stop if places.stop else places.prefix and prefix_end(places.prefix)
@@ -90,7 +90,7 @@ async def read_page(
 
 
 def expiring_items(session: Session, node: Store, table: Table, first_s: int, last_s: int) -> ListedItems | None:
-    """The items whose TTL attribute is between these Unix times. None if the attribute has no index."""
+    """List the items whose TTL attribute is between these Unix times. None if the attribute has no index."""
     for declared in filter(_ttl_declaration(table).is_like, node.indexes.declared(table.bucket)):
         begin, last = [
             term_of({table.ttl_attribute: {"N": str(one)}}, declared.attributes) for one in (first_s, last_s)

@@ -108,7 +108,7 @@ def _intersection(ranges: list[KeyRange]) -> KeyRange | None:
 
 
 def directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str, bool]]) -> tuple[bool, bool]:
-    """Whether `ORDER BY` makes the partition keys descend, and whether it makes the sort keys descend.
+    """Return whether `ORDER BY` makes the partition keys descend, and whether it makes the sort keys descend.
 
     Raises `TableError` unless reading the keys in those directions gives the requested order.
     """

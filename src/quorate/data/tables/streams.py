@@ -30,12 +30,19 @@ PAGE_POSITIONS: Final = 1_000
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One change of an item, as a stream stores it."""
+
     at_ms: int
     event: str
+    """`INSERT`, `MODIFY` or `REMOVE`."""
     keys: Item
+    """The item's key attributes."""
     old: Item | None = None
+    """The item before the change, if it existed and the stream's view includes it."""
     new: Item | None = None
+    """The item after the change, if it exists and the stream's view includes it."""
     expired: bool = False
+    """True if the item was removed because its TTL had passed."""
     digest: int = 0
     """A hash of the new item, if the stream's view omits the item itself. Records from older releases lack it."""
 
@@ -60,6 +67,8 @@ def _digest(item: Item) -> int:
 
 
 class Page(msgspec.Struct):
+    """Consecutive records of one shard, stored under one key."""
+
     number: int = 0
     last_ms: int = 0
     """The time of the shard's latest record. No later record gets an earlier time, even if its writer's clock lags."""

@@ -72,9 +72,11 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     schema: KeySchema
     local: bool
+    """True for a local secondary index, and False for a global one."""
     projection: str
     """`ALL`, `KEYS_ONLY` or `INCLUDE`."""
     included: tuple[str, ...] = ()
+    """The further attributes that an `INCLUDE` projection holds."""
     settings: dict[str, Any] = {}
     """Parameters that have no effect, and are stored only so that clients can read them back."""
 
@@ -83,7 +85,9 @@ class Stream(msgspec.Struct, frozen=True, omit_defaults=True):
     created_ms: int
     """The creation time, which also identifies the stream within its table."""
     view: str
+    """DynamoDB's `StreamViewType`, which decides whether records hold the old item, the new one, both or neither."""
     shards: int
+    """The number of shards."""
     disabled_ms: int = 0
 
     def is_kept(self, now_ms: int) -> bool:
@@ -100,6 +104,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     """The table's streams, from oldest to newest. Only the newest can be enabled."""
     ttl_attribute: str = ""
     protected: bool = False
+    """True if the table has deletion protection."""
     deleting: bool = False
     settles_ms: int = 0
     """The Unix time by which all nodes will have learned that the stream was enabled or disabled."""

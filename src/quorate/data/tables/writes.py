@@ -71,6 +71,8 @@ class Write(NamedTuple):
 
 
 class Written(NamedTuple):
+    """An item before and after a write. None stands for an absent item."""
+
     old: Item | None
     new: Item | None
 
@@ -100,6 +102,8 @@ class Cancelled(TableError):
 
 
 class _OldDescription(TableError):
+    """Raised if a table's cached description is too old to write with."""
+
     def __init__(self) -> None:
         super().__init__("", "")
 

@@ -35,6 +35,7 @@ from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 Take = Callable[[Key, GetResult], None]
+"""A callback that receives each key with its value."""
 
 _ABSENT_PRIMARY: Final = -1
 """Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a

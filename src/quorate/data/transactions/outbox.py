@@ -130,6 +130,8 @@ class _Batch:
 
 
 class Outbox:
+    """Collects this node's programs into batches, and sends each batch to its group's leader."""
+
     def __init__(self, database: Database) -> None:
         self._database = database
         self.clock: Clock = database.clock

@@ -42,6 +42,7 @@ class Popped(NamedTuple):
     key: Key
     kind: bytes
     last: bool
+    """True if the pop took from the right end of a list, or the highest scores of a sorted set."""
     expiry_ms: int
     """The key's own expiry before the pop."""
     values: Sequence[bytes] = ()
@@ -144,9 +145,11 @@ class Take(NamedTuple):
     keys: list[Key]
     kind: bytes
     last: bool
+    """True to pop from the right end of a list, or the highest scores of a sorted set."""
     count_max: int = 1
     target: Key | None = None
     to_last: bool = False
+    """True to push onto the right end of `target`."""
     skips_other_types: bool = False
     """True once the client is blocked. A key of another type is then skipped instead of causing an error."""
 

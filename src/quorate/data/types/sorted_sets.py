@@ -135,6 +135,7 @@ class ByRank(NamedTuple):
         return range(count - 1 - high, count - low) if self.reverse else range(low, high + 1)
 
     def of(self, found: SortedSet) -> list[Entry]:
+        """Return the entries of `found` that lie in this range."""
         span = self.span(found)
         return found.by_rank(span.start, span.stop)[:: -1 if self.reverse else 1]
 

@@ -15,6 +15,7 @@ _TABLE_BITS_MAX: Final = 1 << 27
 """The largest product of the two lengths, as in Redis. The table then takes 16 MiB."""
 _STEP_BYTES: Final = 1 << 18
 _ROW_COST_BYTES: Final = 64
+"""The fixed cost of computing one row of the table, expressed in bytes of `_STEP_BYTES`."""
 _TRACED_PER_STEP: Final = 8_192
 
 

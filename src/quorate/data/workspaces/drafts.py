@@ -40,6 +40,7 @@ class Draft(msgspec.Struct, frozen=True):
     record: Record | None
     """The key as the next command sees it."""
     written: bool = False
+    """True if the transaction has written the key."""
     replaced: bool = False
     """True if the transaction has replaced or deleted the key, so that neither its old value nor its TTL remains."""
     changes: list[Change] | None = None

@@ -39,7 +39,9 @@ class PagedConflict:
 
     key: bytes
     merged: Record
+    """The replica's record after it has merged the put."""
     keeps_elements: bool
+    """True if the put must not replace the elements that its client has not read."""
     others: Context
     """The versions that conflict with the put, as far as they can be found without reading the record's pages."""
 

@@ -66,6 +66,7 @@ from quorate.values.elements.shard_resets import rest_of
 from quorate.values.pages.layout import are_paged
 
 RESETS_KEPT_MS: Final = 30 * 86_400_000
+"""How long all observed resets are kept. Of older ones, a write may keep only the latest `OLD_RESETS_MAX`."""
 OLD_RESETS_MAX: Final = 64
 REPAIR_MS: Final = 86_400_000
 """The time allowed for anti-entropy to deliver the increments of a replica that is reachable again."""

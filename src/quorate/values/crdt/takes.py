@@ -55,6 +55,8 @@ class Take(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class CompletionRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Records which versions one request has taken, so that no other request returns them too."""
+
     ranges: Ranges
     origin_node: OriginNode | None = None
     attempt: Count = 0

@@ -83,11 +83,13 @@ CHANGED: Final = 1
 ADDED: Final = 2
 
 ALWAYS: Final = 0
+"""No condition: always apply the change."""
 IF_ABSENT: Final = 1
 IF_PRESENT: Final = 2
 IF_GREATER: Final = 4
 """Apply the change only if the new score is greater than the member's current one, or the member is absent."""
 IF_LESS: Final = 8
+"""Like `IF_GREATER`, for a new score that is less than the current one."""
 IF_KEY_PRESENT: Final = 16
 """Apply the change only if the key exists."""
 IF_UNCHANGED: Final = 32

@@ -188,7 +188,7 @@ def _greater_bytes(one: bytes, other: bytes) -> bytes:
 
 
 def text_with(base: bytes | None, sums: Sequence[int | float]) -> bytes:
-    """The number in `base` (None: 0) plus all `sums`, as text. A non-numeric `base` is returned unchanged."""
+    """Add all `sums` to the number in `base` (None: 0), as text. A non-numeric `base` is returned unchanged."""
     number = 0 if base is None else number_of(base)
     if number is None:
         assert base is not None

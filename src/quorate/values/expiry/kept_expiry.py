@@ -14,9 +14,12 @@ from quorate.values.versions.expiry_origins import Origin, Stamp, next_change, o
 
 
 class KeptExpiry(NamedTuple):
+    """The TTL that an edit inherits from the value that it replaces."""
+
     origin: Origin = ()
     """Identifies the write that began the inherited TTL. Empty if the new value inherits no TTL."""
     changes: int = 0
+    """The count of changes to that TTL, which orders them in a merge."""
     expiry_ms: int = -1
     """The expiry that a client has set (0: never), or -1 if the bucket's TTL applies."""
     stamp: Stamp | None = None

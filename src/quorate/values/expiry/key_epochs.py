@@ -36,6 +36,8 @@ _since: Final = attrgetter("since")
 
 
 class _Interval:
+    """A key's creation time (`since`) and expiry, as the write at the HLC `time` recorded them."""
+
     __slots__ = ("by_command", "expiry_ms", "is_string", "own", "since", "time")
 
     def __init__(self, since: int, time: int, expiry_ms: int, own: bool, by_command: bool, is_string: bool) -> None:
@@ -77,6 +79,7 @@ class KeyEpoch:
 
     @property
     def lives(self) -> bool:
+        """True if the epoch holds any value."""
         return bool(self.siblings) or bool(self.elements)
 
 

@@ -48,6 +48,7 @@ class LongEdit:
         self._pages = pages
         self._fanout = fanout
         self.backlog: dict[bytes, Row | None] = {}
+        """The postponed edits of a sorted set's score tree."""
 
     @property
     def roots(self) -> list[bytes]:

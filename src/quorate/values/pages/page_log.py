@@ -74,6 +74,8 @@ def _nothing(page: bytes) -> None:
 
 
 class Entry:
+    """One stored entry of the log, with the patches of one or more pages."""
+
     __slots__ = ("encoded", "number")
 
     def __init__(self, number: int, encoded: bytes) -> None:

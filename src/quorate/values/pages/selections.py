@@ -53,6 +53,7 @@ class Selection(NamedTuple):
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
 
     def of(self, elements: Elements) -> Elements:
+        """Return those of `elements` that pass the filters on time."""
         begin, end = self.gap
         kept = [element for element in elements if element.time < self.before and not begin <= element.time < end]
         return without_expired(tuple(kept), self.since)

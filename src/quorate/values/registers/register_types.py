@@ -24,6 +24,7 @@ class Ballot(msgspec.Struct, array_like=True, frozen=True, gc=False, order=True)
     proposer: Hash = 0
     """The leader's member number. Release 0.10 stores an actor id here (`dynamo.versions.actor`)."""
     step: Count = 0
+    """Numbers the leader's writes within its term."""
 
 
 NO_BALLOT: Final = Ballot()

@@ -31,6 +31,7 @@ PREPARE: Final = 1
 GUARD: Final = 2
 """Store an intent that writes nothing, for a key that was only read."""
 COMMIT: Final = 3
+"""Write the primary key and add the commit record, which decides the transaction."""
 CHECK: Final = 4
 """Ask the primary key whether the transaction is committed, aborted or still open. The put's context is the version
 that the commit expects."""
@@ -39,8 +40,11 @@ ABORT: Final = 5
 CONCLUDE: Final = 6
 """An `ABORT` by the transaction's own coordinator, whose `COMMIT` got no answer."""
 APPLY: Final = 7
+"""Apply the write in the key's intent, and remove the intent."""
 DISCARD: Final = 8
+"""Remove the key's intent without applying it."""
 FORGET: Final = 9
+"""Remove the commit records of finished transactions."""
 RESERVE: Final = 10
 """Wait for the key's lock (`node.consistent.lock_table`), and read the key. With `w=1`, the read may skip the Paxos
 round."""
@@ -61,6 +65,7 @@ NO_VERSION: Final = {1: 1}
 
 # The verdicts. The reply to `CHECK`, `ABORT` or `CONCLUDE` has one of them as its only outcome.
 OPEN: Final = 0
+"""The verdict on a transaction that is neither committed nor aborted yet."""
 COMMITTED: Final = 1
 ABORTED: Final = 2
 

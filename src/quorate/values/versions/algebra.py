@@ -116,7 +116,7 @@ def update(
     operation: int,
     repeated: bool = False,
 ) -> Record:
-    """`record` (None: absent) after a put by `actor`, which replaces exactly what `context` covers.
+    """Return `record` (None: absent) after a put by `actor`, which replaces exactly what `context` covers.
 
     `time` must be later than the context's. If a forged context covers a sibling with a later time, the put gets a time
     after that sibling's. `repeated` means that an earlier attempt at `operation` may be stored somewhere, so the put

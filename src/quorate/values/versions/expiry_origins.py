@@ -68,7 +68,9 @@ class Version(NamedTuple):
 
     origin: Origin
     changes: int
+    """The count of changes to the TTL (`next_change`)."""
     own: bool
+    """True if a client has set the expiry, and False if it comes from the bucket's TTL."""
     expiry_ms: int
     written_ms: int
     """The Unix time at which the value with this expiry was written."""

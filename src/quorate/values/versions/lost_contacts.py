@@ -31,7 +31,9 @@ class _Entry(NamedTuple):
     absent: frozenset[int]
     """The member that became unreachable, and all others that were unreachable then, for which it may hold hints."""
     monotonic_ms: float
+    """The monotonic time at which the loss was recorded."""
     earlier_contact_ms: float
+    """The total time for which the member had been connected before this loss."""
 
 
 class _Member:

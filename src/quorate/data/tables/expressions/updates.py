@@ -25,7 +25,7 @@ class WrongOperandType(TableError):
 
 
 def apply_actions(item: Item, actions: Sequence[Action]) -> Item:
-    """A copy of the item with the actions applied. Raises `TableError`."""
+    """Return a copy of the item with the actions applied. Raises `TableError`."""
     assigned: list[tuple[tuple[Any, ...], Value]] = []
     removed: list[tuple[Any, ...]] = []
     assigned_bytes = 0

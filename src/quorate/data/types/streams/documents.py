@@ -28,6 +28,7 @@ class _Pending(msgspec.Struct, forbid_unknown_fields=True):
     consumer: str
     delivered_ms: _Count
     deliveries: _Count
+    """How many times the entry has been delivered."""
 
 
 class _Group(msgspec.Struct, forbid_unknown_fields=True):

@@ -85,10 +85,12 @@ class Claim(NamedTuple):
     counts: bool = True
     """True if the claim increments the delivery count."""
     force: bool = False
+    """The option FORCE: also claim entries that are not pending."""
     idle_ms: int = 0
     delivered_ms: int | None = None
     """The delivery time to record. If it is set, it overrides `idle_ms`."""
     deliveries: int | None = None
+    """If set, the delivery count to record."""
     last: Id = 0
     """The option LASTID: the group's last id is raised to this."""
 

@@ -35,6 +35,7 @@ Id = int
 PART_MAX: Final = (1 << 64) - 1
 ID_MAX: Final = (1 << 128) - 1
 UNKNOWN: Final = -1
+"""Stands for a count or a time that is not known."""
 STEP_ENTRIES_MAX: Final = ELEMENTS_MAX // 10
 """How many entries one write delivers, claims or trims. Each takes up to three changes."""
 VISITS_PER_STEP: Final = 256
@@ -51,13 +52,21 @@ Entry = tuple[Id, list[bytes]]
 
 
 class Head(NamedTuple):
+    """A stream's metadata."""
+
     last: Id = 0
+    """The id of the last entry that was added."""
     deleted_max: Id = 0
+    """The highest id of an entry that was deleted."""
     added: int = 0
+    """How many entries have ever been added."""
 
 
 class Group(NamedTuple):
+    """The state of a consumer group."""
+
     last: Id
+    """The id of the last entry that was delivered to the group."""
     read: int
     """How many entries had ever been added to the stream when `last` was added, or `UNKNOWN`."""
 
@@ -68,6 +77,8 @@ class Consumer(NamedTuple):
 
 
 class Pending(NamedTuple):
+    """An entry that was delivered to a consumer, and is not acknowledged yet."""
+
     consumer: bytes
     delivered_ms: int
     deliveries: int
