@@ -53,6 +53,7 @@ def _error(wording: str, advice: str) -> CallerError:
 
 
 def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> Convert:
+    """Return a parser for an option whose value is an integer between `least` and `most`."""
     return lambda text: integer(text, name, least, most, wording, beyond)
 
 

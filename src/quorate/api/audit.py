@@ -49,6 +49,7 @@ class Audit:
         """For each kind of event that was logged recently, how often it has been repeated since."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
+        """Log an operator's action with its result."""
         self._count("operator_actions")
         _write(logging.INFO, "action", user=user, address=address, action=action, result=result)
 

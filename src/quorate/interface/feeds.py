@@ -43,6 +43,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FeedEntry(msgspec.Struct, frozen=True, array_like=True):
+    """One changed key in a member's list."""
+
     number: Count
     time_ms: Count
     """The Unix time at which the member listed the key."""
@@ -54,6 +56,8 @@ Positions = Annotated[dict[Number, Position], msgspec.Meta(max_length=2 * MEMBER
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """A reader's position in a change feed."""
+
     feed: Hash
     bucket_epoch: Count
     complete_ms: Count
@@ -66,6 +70,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
 
 
 class FeedRequest(msgspec.Struct, frozen=True):
+    """A request for the changes of a bucket after `cursor`."""
+
     bucket: bytes
     cursor: Cursor
     limit: int

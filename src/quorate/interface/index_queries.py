@@ -37,9 +37,12 @@ class IndexRange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EntriesRequest(msgspec.Struct, frozen=True):
+    """A request for a page of an index's entries."""
+
     bucket: bytes
     index: int
     span: IndexRange
+    """The range of the index to read."""
     limit: int
     slot: int | None = None
     """If set, all wanted keys are in this hash slot. Only its replicas are asked, and all of them must answer."""
@@ -56,6 +59,8 @@ class EntriesRequest(msgspec.Struct, frozen=True):
 
 
 class EntriesPage(msgspec.Struct, frozen=True):
+    """A page of an index's entries, merged from several replicas."""
+
     entries: list[Entry]
     """The entries in the order of the requested range. Any of them may be outdated."""
     rest: IndexRange | None

@@ -65,7 +65,9 @@ class Order(msgspec.Struct, frozen=True):
 
     id: int
     do: Literal["start", "kill", "restart", "partition", "heal", "reset"]
+    """The action to carry out."""
     names: tuple[str, ...] = ()
+    """The nodes that the action applies to."""
     parent: int = 0
     """The id of the process that the cluster must not outlive."""
     nodes: int | None = None
@@ -74,6 +76,8 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class LocalAddresses(msgspec.Struct, frozen=True):
+    """The addresses of a local node's Redis and HTTP ports."""
+
     client: str
     http: str
 

@@ -40,6 +40,7 @@ class Survey(NamedTuple):
     unfilled: Sequence[int] = ()
     """Members that may have lost writes themselves, and have not finished bootstrapping since."""
     silent: Sequence[int] = ()
+    """The members that did not answer."""
     lost_disks: str = ""
     """A warning that members have lost their disks, or empty. It blocks any membership change, because new replicas
     would get incomplete copies."""

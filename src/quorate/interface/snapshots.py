@@ -35,10 +35,13 @@ FREEZE: Final = 2
 """In this stage, members refuse all steps of transactions. It is needed only if a commit was still running when `DRAIN`
 timed out."""
 PIN: Final = 3
+"""In this stage, each member takes a point-in-time view of its store."""
 RESUME: Final = 4
 """In this stage, members end the pause, and report whether any transaction may have run during it."""
 RENEW: Final = 5
+"""In this stage, members extend the snapshot's lease."""
 CLOSE: Final = 6
+"""In this stage, members release the snapshot."""
 
 Place = tuple[int, bytes]
 """A position in a snapshot: the partition, and the key at which to continue."""
@@ -59,7 +62,8 @@ class Snapshot(Protocol):
     async def entries(self, start: Place) -> tuple[list[Entry], Place | None] | Failure:
         """Return the next live keys, perhaps none, and the position to continue at. The position is None at the end."""
 
-    async def entry(self, key: bytes) -> Entry | Failure: ...
+    async def entry(self, key: bytes) -> Entry | Failure:
+        """Read one key from the snapshot."""
 
     async def fetch_pages(self, missing: PagesMissing) -> Failure | None:
         """Fetch at least one of the missing pages (parts of a large collection) into `missing.pages`."""

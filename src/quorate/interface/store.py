@@ -102,6 +102,8 @@ def partitions_of_segment(segment: tuple[int, int], partitions: int) -> range:
 
 
 class KeysPage(msgspec.Struct, frozen=True):
+    """One page of a listing of keys."""
+
     keys: list[bytes]
     cursor: str
     """The cursor for the next page, or empty after the last. Any page may be short or empty."""
@@ -159,6 +161,7 @@ class MembershipChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How to treat half-applied transactions. It applies only with `stopped`."""
 
     def check(self) -> None:
+        """Raise `CallerError` if the fields contradict each other."""
         if self.remedy != NO_REMEDY and not (self.stopped and self.kind in ("leave", "replace")):
             raise CallerError("--delete-bucket and --accept-partial-transactions need --stopped")
         if self.region is None and self.kind != "rename":
@@ -217,7 +220,8 @@ class KeyStore(Protocol):
 
     def change_expiry(self, request: ExpiryRequest, reply: Callable[[ExpiryResult | Failure], None]) -> None: ...
 
-    def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None: ...
+    def keys(self, request: KeysRequest, reply: Callable[[KeysPage | Failure], None]) -> None:
+        """Reply with one page of a bucket's keys."""
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
         """This node's local pages of the key. A large collection is stored outside its record, in a tree of pages."""
@@ -444,7 +448,8 @@ class ClusterAdmin(Protocol):
 class Indexes(Protocol):
     """The node's interface for secondary indexes and change feeds. `data.indexes` and `data.feeds` call it."""
 
-    def declared(self, bucket: bytes) -> tuple[Index, ...]: ...
+    def declared(self, bucket: bytes) -> tuple[Index, ...]:
+        """Return the indexes that are defined on `bucket`."""
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
         """Read a page of index entries from the replicas. Fails with `unavailable` while the index is being built."""
@@ -459,7 +464,8 @@ class Indexes(Protocol):
     def change(self, change: IndexChange, reply: Callable[[IndexesDocument | Failure], None]) -> None:
         """Create and drop indexes by one majority vote. The reply does not wait until existing keys are indexed."""
 
-    def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None: ...
+    def progress(self, bucket: bytes, reply: Callable[[IndexesDocument | Failure], None]) -> None:
+        """Reply with the bucket's indexes, and how far each is built."""
 
 
 class Store(KeyStore, ClusterAdmin, Protocol):

@@ -26,9 +26,11 @@ class Checks:
         self._last_number = last_number
 
     def key_of(self, message: Any) -> None:
+        """Reject a message whose field `key` is not a valid storage key."""
         self._key(message.key)
 
     def keys(self, keys: Iterable[bytes]) -> None:
+        """Reject any invalid storage key."""
         for key in keys:
             self._key(key)
 
@@ -37,11 +39,13 @@ class Checks:
             raise PeerError(f"a peer sent the invalid key {key!r}")
 
     def partitions(self, numbers: Iterable[int]) -> None:
+        """Reject any partition number that the ring does not have."""
         for number in numbers:
             if number >= self._partitions:
                 raise PeerError(f"a peer named partition {number}, but there are only {self._partitions}")
 
     def time(self, time_ms: int) -> None:
+        """Reject a timestamp that is more than a century in the future."""
         if time_ms > self._clock.wall_ms() + CLOCKS_APART_MAX_MS:
             raise PeerError(
                 "a peer's clock is more than a century ahead of this node's. Correct the clock that is wrong"

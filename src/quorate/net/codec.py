@@ -32,6 +32,7 @@ _ENTRY_BYTES: Final = 64
 
 encode_messages: Final = msgspec.msgpack.Encoder().encode
 PING: Final = encode_messages([])
+"""The body of a ping frame: an empty list of messages."""
 
 
 class Codec:

@@ -69,6 +69,7 @@ class Dispatch:
             self._handlers[kind] = _screened(handler, refuses)
 
     def unscreen(self) -> None:
+        """Remove the filter that `screen` has installed."""
         self._handlers.update(self._screened)
         self._screened = {}
 

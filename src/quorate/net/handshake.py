@@ -44,6 +44,7 @@ from quorate.base.members import Departed, Member
 from quorate.net.framing import Body
 
 MAGIC: Final = "quorate"
+"""The text with which every `Hello` identifies the protocol."""
 NONCE_BYTES: Final = 32
 REASON_CHARACTERS_MAX: Final = 400
 MACS_MAX: Final = 2
@@ -55,6 +56,8 @@ _REFUSAL: Final = "quorate refusal"
 
 
 class Role(Enum):
+    """The side of a connection. Each value is the label in that side's HMAC."""
+
     DIALER = b"quorate dialer proof"
     ACCEPTOR = b"quorate acceptor proof"
 
@@ -119,6 +122,8 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
+    """The first frame from each side: its identity, and a fresh nonce."""
+
     magic: str
     wire_version: int
     wire_version_min: int
@@ -132,17 +137,23 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class Proof(msgspec.Struct, array_like=True, frozen=True, tag=2):
+    """The dialer's proof that it has a valid key."""
+
     macs: list[bytes]
     """One HMAC of the transcript for each of the dialer's keys. There are two during a key rotation."""
     greeting: bytes = b""
 
 
 class Welcome(msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """The acceptor's proof that it has the same key. It completes the handshake."""
+
     mac: bytes
     greeting: bytes = b""
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True, tag=4):
+    """The frame with which one side rejects the connection."""
+
     code: str
     reason: str
     mac: bytes = b""
@@ -232,6 +243,7 @@ class Handshake:
 
     @property
     def done(self) -> bool:
+        """True once the handshake has succeeded."""
         return self._state is _State.DONE
 
     def start(self, channel: bytes = b"") -> bytes | None:

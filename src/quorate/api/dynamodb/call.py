@@ -20,9 +20,12 @@ NO_BODY: Final[Document] = {}
 """An operation returns this object to send a reply without a body."""
 ACCOUNT: Final = "000000000000"
 TEXT: Final = Shape(str)
+"""The shape of a string parameter."""
 FLAG: Final = Shape(bool)
+"""The shape of a boolean parameter."""
 POSITIVE: Final = Shape(int, 1)
 NAME: Final = Shape(str, 3, 255, is_name=True)
+"""The shape of a table's or an index's name."""
 TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
 ITEM_TABLE_NAME: Final = replace(TABLE_NAME, name_check="first")
 """The shape of the table name in item requests. DynamoDB reports only the first rule that such a name breaks, except in
@@ -36,6 +39,8 @@ class ReadResult(Document):
 
 
 class Call(NamedTuple):
+    """The context in which one DynamoDB operation runs."""
+
     session: Session
     catalog: Catalog
     region: str = "us-east-1"
@@ -45,9 +50,11 @@ class Call(NamedTuple):
     """Identifies a write across its retries. It is None for reads, and if the client sends no invocation id."""
 
     def readable(self, name: str) -> Coroutine[Any, Any, Table]:
+        """Look up the table `name`, which the user must have the right to read."""
         return self.catalog.table(self.session, name, Need.READ)
 
     def writable(self, name: str) -> Coroutine[Any, Any, Table]:
+        """Look up the table `name`, which the user must have the right to write."""
         return self.catalog.table(self.session, name, Need.WRITE)
 
     def arn(self, table: Table) -> str:
@@ -55,8 +62,11 @@ class Call(NamedTuple):
 
 
 class Operation(NamedTuple):
+    """One operation of DynamoDB's API: its handler, and the shape of its request."""
+
     run: Callable[[Call, Document], Coroutine[Any, Any, Document]]
     shape: Shape
+    """The types and constraints that a request must satisfy."""
     is_audited: bool = False
     has_older_wording: bool = False
     """True if DynamoDB words this operation's errors in its older style (`TableError.older_wording`)."""

@@ -37,12 +37,16 @@ _ALL: Final = frozenset((*_EXPRESSIONS, *_LEGACY, *PLACEHOLDERS))
 
 
 class Clauses(NamedTuple):
+    """The parsed conditions, updates and projection of a request."""
+
     condition: Node | None = None
     """The condition of a write, or the filter of a read."""
     actions: Sequence[Action] = ()
+    """The changes that an update makes."""
     projection: Sequence[Path] = ()
     """The paths to return. If it is empty, all attributes are returned."""
     keys: dict[str, KeyCondition] | None = None
+    """The key conditions of a query, by attribute name."""
     is_flat: bool = False
     """True if nested paths are returned as top-level attributes, as in PartiQL."""
 

@@ -68,6 +68,8 @@ class _Caller(NamedTuple):
 
 
 class Endpoint:
+    """Authenticates DynamoDB requests, runs them, and encodes their replies."""
+
     def __init__(self, server: ServerState) -> None:
         self._server = server
         self._catalog = Catalog(server.store)

@@ -73,8 +73,10 @@ class ParsedWrite(NamedTuple):
     """A write that is validated as far as is possible without its table's description."""
 
     kind: int
+    """The kind of write, such as `PUT`, `UPDATE` or `CHECK`."""
     request: Document
     item: Item
+    """The whole item for a put, and only its key for other writes."""
     clauses: Clauses
     is_insert: bool = False
 

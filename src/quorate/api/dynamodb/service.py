@@ -53,6 +53,8 @@ _FAILURES: Final = {
 
 
 class Reply(NamedTuple):
+    """The HTTP status and JSON document with which an operation answers."""
+
     status: int
     document: Document
     error: str = ""
@@ -68,6 +70,7 @@ def error_reply(error: TableError, status: int = 400) -> Reply:
 
 
 async def respond(call: Call, target: str, body: bytes) -> Reply:
+    """Run the operation named `target`, and turn a failure of the store into a DynamoDB error."""
     outcome = await call.session.outcome(_respond(call, target, body))
     if isinstance(outcome, Failure):
         status, kind = _FAILURES.get(outcome.kind, (503, "ServiceUnavailable"))

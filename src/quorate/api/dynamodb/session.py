@@ -10,6 +10,8 @@ from quorate.data.session import Session
 
 
 class ClientSession(Session):
+    """The session of one DynamoDB request, tied to its HTTP connection and its user."""
+
     def __init__(
         self, server: ServerState, connection: HttpConnection, login: Login, reserve: Callable[[int], None]
     ) -> None:
@@ -20,12 +22,14 @@ class ClientSession(Session):
         self._reserve = reserve
 
     def twin(self) -> Session:
+        """Return a new session for the same request and user."""
         return ClientSession(self._server, self._connection, self._login, self._reserve)
 
     def renew_rights(self) -> None:
         self.account = self._server.logins.rights_of(self._login)
 
     def reserve(self, size: int) -> None:
+        """Reserve `size` more bytes of memory for this request."""
         self._reserve(size)
 
     @property

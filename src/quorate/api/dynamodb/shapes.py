@@ -30,8 +30,12 @@ the request used for them."""
 
 
 class Shape(msgspec.Struct, frozen=True):
+    """The JSON type of a request parameter, and the constraints on its value."""
+
     kind: type
+    """The Python type of the decoded value."""
     low: int | None = None
+    """The lowest allowed value or length."""
     high: int | None = None
     """`low` and `high` bound a number's value, or the length of a string, list or map."""
     choices: tuple[str, ...] = ()
@@ -58,6 +62,7 @@ class _Errors(list[str]):
 
 
 def structure(*required: str, **members: Shape) -> Shape:
+    """Return the shape of a JSON object with these `members`, of which `required` must be present."""
     return Shape(dict, members=members, required=required)
 
 
@@ -67,18 +72,22 @@ def required(**members: Shape) -> Shape:
 
 
 def named(name: str, shape: Shape) -> Shape:
+    """Return `shape` with the type name that error messages show."""
     return replace(shape, name=name)
 
 
 def one_of(*choices: str) -> Shape:
+    """Return the shape of a string that must be one of `choices`."""
     return Shape(str, choices=choices)
 
 
 def list_of(element: Shape, low: int | None = None, high: int | None = None) -> Shape:
+    """Return the shape of a list with `low` to `high` elements."""
     return Shape(list, low, high, element=element)
 
 
 def map_of(element: Shape) -> Shape:
+    """Return the shape of a JSON object with any keys, and values of the shape `element`."""
     return Shape(dict, element=element)
 
 

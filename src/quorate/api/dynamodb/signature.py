@@ -27,8 +27,11 @@ _MISMATCH: Final = (
 
 
 class Signature(NamedTuple):
+    """The fields of an `Authorization` header with AWS Signature Version 4."""
+
     key_id: str
     scope: str
+    """The credential scope: `date/region/service/aws4_request`."""
     region: str
     signed_headers: str
     digest: str

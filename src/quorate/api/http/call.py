@@ -68,6 +68,7 @@ class Call:
 
     @property
     def key(self) -> Key:
+        """The bucket and key in the request's path."""
         return self.path["bucket"], self.path["key"]
 
     def check_right(self, need: Need, bucket: bytes, action: str = "") -> None:

@@ -246,6 +246,7 @@ class HttpConnection(web.RequestHandler):
 
     @property
     def encrypted(self) -> bool:
+        """True if the connection uses TLS."""
         return self.transport is not None and self.transport.get_extra_info("sslcontext") is not None
 
     def write_continue(self) -> None:
@@ -298,6 +299,8 @@ class HttpConnection(web.RequestHandler):
 
 
 class Asset(Protocol):
+    """A static file of the dashboard."""
+
     @property
     def body(self) -> bytes: ...
 
@@ -393,6 +396,7 @@ class ServerState:
         return True
 
     def forget(self, connection: HttpConnection) -> None:
+        """Unregister a connection that has closed."""
         self._unauthenticated.pop(connection, None)
         if connection in self.clients:
             del self.clients[connection]

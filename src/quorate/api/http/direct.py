@@ -33,8 +33,11 @@ _UNUSUAL_HEADERS: Final = frozenset(
 
 
 class Head(NamedTuple):
+    """The parsed request line and headers of a request."""
+
     headers: CIMultiDict[str]
     size: int
+    """The size of the head in bytes."""
     total_size: int
     """The size of the head and the body together."""
 

@@ -41,6 +41,7 @@ from quorate.values.requests import AGE_MAX_MS
 from quorate.values.versions.context_tokens import decode_context
 
 Place = Literal["path", "query", "header"]
+"""The part of a request that carries a parameter."""
 
 QUERY_PARAMETERS_MAX = 16
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")

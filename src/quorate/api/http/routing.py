@@ -61,6 +61,7 @@ class Route(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def changes(self) -> bool:
+        """True if the route's method may change state."""
         return self.method not in ("GET", "HEAD")
 
     @cached_property
@@ -77,6 +78,8 @@ class Route(msgspec.Struct, frozen=True, dict=True):
 
 
 class Router:
+    """Finds the route for a request's method and path."""
+
     def __init__(self, routes: tuple[Route, ...]) -> None:
         self._paths: dict[str, dict[str, Route]] = {}
         """The routes by the regular expression of their path, and then by method."""

@@ -175,6 +175,7 @@ class BlockedClient:
             self._attempt(self._request.keys)
 
     def serve(self, line: Line) -> None:
+        """Called when it is this client's turn in the wait queue `line`."""
         if line.key in self._leaving:
             self._leaving[line.key] = (line, True)
             self._leave(line.key)
@@ -183,6 +184,7 @@ class BlockedClient:
             self._proceed()
 
     def wake(self) -> None:
+        """Schedule the next step of the state machine."""
         self._advance_later(0)
 
     def hand_over(self) -> None:

@@ -53,6 +53,7 @@ class Call(Session):
         """Called when a command inside a transaction or script pops an element."""
 
     def twin(self) -> Session:
+        """Return a new session for the same command, which shares its reply."""
         twin = Call(self.connection, self.pending)
         twin._login = self._login
         return self.copied_to(twin)
@@ -63,6 +64,7 @@ class Call(Session):
         return twin
 
     def hold(self, size: int) -> None:
+        """Charge `size` more bytes to the connection until the command has replied."""
         self.pending.hold(size)
 
     def renew_rights(self) -> None:
@@ -77,6 +79,7 @@ class Call(Session):
         self.connection.server.publish(channel, message, sharded)
 
     def key(self, name: bytes) -> Key:
+        """Return the bucket and key that `name` refers to in the selected database."""
         if self.selected is None:
             return self.connection.key(name)
         return split_name(self.connection.name_in(self.selected, name))
@@ -98,6 +101,8 @@ def encoded(result: bytes | Failure) -> bytes:
 
 
 def handler_of(run: DataCommand) -> Handler:
+    """Wrap a data command in a handler that runs it in a new session, and replies with its result."""
+
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         call = Call(connection)
         call.command = arguments

@@ -57,6 +57,8 @@ def _kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
 
 
 class Command:
+    """One Redis command: its handler, its number of arguments, and the positions of its keys."""
+
     __slots__ = (
         "arguments_max",
         "arguments_min",
@@ -182,7 +184,9 @@ class CommandTable:
         self, commands: dict[bytes, Command], before_login: dict[bytes, Command], refusal: Callable[[bytes], bytes]
     ) -> None:
         self.all = commands
+        """Every command, by its name in upper case."""
         self.before_login = before_login
+        """The commands that an unauthenticated client may run."""
         self.refusal = refusal
         """Returns the error reply for an unknown command."""
 
@@ -195,9 +199,13 @@ NOT_IN_TRANSACTIONS: Final = "no_multi"
 BLOCKING: Final = "blocking"
 """The flag of commands that may wait for a write. They run alone on their connection, but use only their own keys."""
 READ = ("readonly", "fast")
+"""The flags that COMMAND reports for a command that only reads."""
 WRITE = ("write", "denyoom")
+"""The flags that COMMAND reports for a command that writes."""
 ADMIN = ("admin", "loading", "stale")
+"""The flags that COMMAND reports for an administrative command."""
 CONNECTION = ("noscript", "loading", "stale", "fast")
+"""The flags that COMMAND reports for a command on the connection itself."""
 
 
 def direct(

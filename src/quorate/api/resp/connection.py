@@ -376,6 +376,7 @@ class RespConnection(Client):
 
     @property
     def open(self) -> bool:
+        """True until the connection is lost."""
         return self._transport is not None
 
     @property
@@ -413,6 +414,7 @@ class RespConnection(Client):
 
     @property
     def encrypted(self) -> bool:
+        """True if the connection uses TLS."""
         return self._transport is not None and self._transport.get_extra_info("sslcontext") is not None
 
     def _is_inside_exec_reply(self) -> bool:
@@ -430,6 +432,7 @@ class RespConnection(Client):
         self.commands = commands
 
     def release(self) -> None:
+        """Undo `hold`: drop any queued transaction, and allow the usual commands again."""
         self.transaction = None
         self.held_because = ""
         self.commands = self.server.commands.all if self.authenticated else self.server.commands.before_login

@@ -24,6 +24,7 @@ UNKNOWN: Final = 0
 LATER_RELEASE: Final = 1
 """The client has sent something that the client of the first release never sends."""
 POSSIBLY_FIRST: Final = 2
+"""The client's handshake is one that the client of the first release would send."""
 FIRST: Final = 3
 PRESUMED_FIRST: Final = 4
 """The initial guess for every client if the setting `kv_get_elements` is 3. Otherwise that guess is `UNKNOWN`."""

@@ -26,6 +26,8 @@ WAITING_MAX: Final = 64
 
 
 class KeyCounts:
+    """Caches the estimated number of keys in each bucket."""
+
     def __init__(self, store: ClusterAdmin, clock: Clock, scheduler: Scheduler) -> None:
         self._store = store
         self._clock = clock

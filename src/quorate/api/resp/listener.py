@@ -194,6 +194,7 @@ class RespListener:
                 connection.announces = announces
 
     def interest(self) -> int:
+        """Return the flags that say why this node needs reports of changed keys."""
         return TRACKS * bool(self.tracking.trackers) + SUBSCRIBES * bool(self.subscriptions.to_keyspace)
 
     def on_changes(self, changes: list[Changed]) -> None:
@@ -206,6 +207,7 @@ class RespListener:
         self.tracking.flush()
 
     def answer(self, question: list[bytes]) -> list[bytes]:
+        """Answer another node's query about this node's clients."""
         raise NotImplementedError
 
     # Methods for connections.
@@ -261,6 +263,7 @@ class RespListener:
             connection.set_value_bytes_max(value_bytes_max)
 
     def forget(self, connection: Client) -> None:
+        """Unregister a connection that has closed."""
         self._unauthenticated.pop(connection.number, None)
         self.connections.pop(connection.number, None)
         if not self.connections:

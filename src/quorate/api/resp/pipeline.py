@@ -34,6 +34,7 @@ Result = TypeVar("Result")
 NO_KEYS: Final = 0
 """The kind of a command that neither reads nor writes keys. A command's kind decides what it must wait for."""
 READS: Final = 1
+"""The kind of a command that only reads its keys."""
 SETS: Final = 2
 """The kind of a valid SET without options, which replaces whatever the key holds."""
 CHANGES: Final = 3
@@ -284,6 +285,7 @@ class PendingReply:
             connection.finish(self.ticket, body)
 
     def tell(self, result: Admin | Failure) -> None:
+        """Reply with the result's JSON document, or with its error."""
         self.fill(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
 
     def unless_failed(self, then: Callable[[Result], None]) -> Callable[[Result | Failure], None]:
@@ -346,16 +348,19 @@ class Pipeline:
 
     @property
     def open(self) -> bool:
+        """True until the connection is lost."""
         raise NotImplementedError
 
     @property
     def pipelined(self) -> bool:
+        """True if the client has sent other commands together with the current one."""
         raise NotImplementedError
 
     def on_first_reply(self) -> None:
         raise NotImplementedError
 
     def measure(self, usage: Usage, arguments: list[bytes], started_ms: float, body: bytes) -> None:
+        """Record a finished command in the statistics and the slow log."""
         raise NotImplementedError
 
     def count_growth(self) -> None:
@@ -374,6 +379,7 @@ class Transaction:
         """Why EXEC will be aborted. Empty if it will run."""
 
     def refuse(self, why: str = "of previous errors.") -> None:
+        """Drop the queued commands, and make EXEC fail with the reason `why`."""
         self.refused = why
         self.commands = []
         self.held_bytes = 0

@@ -47,14 +47,17 @@ def bulk_header(body: bytes) -> bytes:
 
 
 def bulk(body: bytes) -> bytes:
+    """Encode a bulk string."""
     return b"%b%b\r\n" % (bulk_header(body), body)
 
 
 def optional(body: bytes | None, resp3: bool) -> bytes:
+    """Encode a bulk string, or null if `body` is None."""
     return null(resp3) if body is None else bulk(body)
 
 
 def bulks(bodies: list[bytes]) -> bytes:
+    """Encode an array of bulk strings."""
     return array([bulk(body) for body in bodies])
 
 
@@ -101,6 +104,7 @@ def number_text(number: float) -> bytes:
 
 
 def double(number: float, resp3: bool) -> bytes:
+    """Encode a floating-point number."""
     return b",%b\r\n" % number_text(number) if resp3 else bulk(number_text(number))
 
 

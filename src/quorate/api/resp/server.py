@@ -82,6 +82,7 @@ class RespServer(RespListener):
     """The Redis interface of a node. `RespListener` describes the arguments."""
 
     def attach(self) -> None:
+        """Start receiving messages from other nodes, and running their commands as a leader."""
         super().attach()
         self._outbox = Outbox(self.database)
         self.store.transactions().serve_programs(ProgramRunner(RespConnection(self, self._outbox, 0, {})).run)
@@ -90,6 +91,7 @@ class RespServer(RespListener):
         return _COMMANDS
 
     def answer(self, question: list[bytes]) -> list[bytes]:
+        """Answer another node's query about this node's readiness, clients or subscribers."""
         if question == sentinel.PROBE:
             return self.sentinel.answer_probe()
         try:

@@ -20,9 +20,11 @@ from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
 from quorate.metadata.users import ANY, Account
 
 CHANNEL: Final = 0
+"""The kind of a subscription to one channel (SUBSCRIBE)."""
 PATTERN: Final = 1
+"""The kind of a subscription to a pattern (PSUBSCRIBE)."""
 SHARDED: Final = 2
-"""The kinds of subscriptions."""
+"""The kind of a subscription to a sharded channel (SSUBSCRIBE)."""
 SENTINEL_CHANNELS: Final = frozenset(
     b"+switch-master switch-master +sdown -sdown [-+]sdown +odown -odown [-+]odown +slave +sentinel "
     b"+slave-reconf-done +replica-reconf-done +reboot".split()
@@ -105,6 +107,8 @@ class Patterns:
 
 
 class Subscriptions:
+    """The subscriptions of all clients of this node."""
+
     def __init__(self) -> None:
         self.subscribers: tuple[dict[bytes, dict[Subscriber, None]], ...] = ({}, {}, {})
         """The subscribers of each channel or pattern, indexed by kind."""
@@ -151,6 +155,7 @@ class Subscriptions:
         self.on_change(kind, name)
 
     def forget(self, subscriber: Subscriber) -> None:
+        """Remove all subscriptions of `subscriber`."""
         for kind, names in enumerate(subscriber.names):
             for name in list(names):
                 self.remove(subscriber, kind, name)

@@ -58,6 +58,7 @@ class Tracker:
         """Some of BCAST, OPTIN, OPTOUT and NOLOOP."""
         self.prefixes: list[bytes] = []
         self.redirect = 0
+        """The id of the client that receives this client's invalidations, or 0."""
         self.caching = False
         """True from CLIENT CACHING until the end of the next command or transaction."""
         self.is_ready = self.is_broken = self.needs_flush = False

@@ -205,6 +205,7 @@ class Cluster(NamedTuple):
     password: str | None
 
     def link(self, reply_timeout_s: float = REPLY_TIMEOUT_S, patience_ms: float | None = None) -> Link:
+        """Connect to the cluster."""
         return Link(self.node, self.password, reply_timeout_s, patience_ms)
 
     def document(self, *arguments: bytes | str | int, write: bool = False) -> Any:
@@ -226,9 +227,11 @@ class MemberRoute(NamedTuple):
     prefix: tuple[str, ...] = ()
 
     def link(self, reply_timeout_s: float = REPLY_TIMEOUT_S) -> Link:
+        """Connect to the member, directly or through the relaying node."""
         return Link(*self.entry, reply_timeout_s, prefix=self.prefix)
 
     def document(self, *arguments: bytes | str | int) -> Any:
+        """Send one command to the member, and decode its JSON reply."""
         with self.link() as link:
             return link.document(*arguments)
 

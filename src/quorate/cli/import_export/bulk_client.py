@@ -123,6 +123,7 @@ class BucketSource:
         return [read_value(data, content_type, *rest) for data, content_type, _, *rest in rows]
 
     async def part(self, key: bytes, cursor: bytes) -> list[Any]:
+        """Read the part of a large collection that begins at `cursor`."""
         command = _command(b"KV.GETPART", self.bucket, key, list, cursor, b"LIFETIMES")
         with old_nodes_refused():
             return list(await self.access.calls.execute(command, self.bucket, None) or ())

@@ -29,6 +29,8 @@ class Layout(NamedTuple):
 
 
 class Header(NamedTuple):
+    """The header row of a CSV file, and the format that it implies."""
+
     columns: list[str]
     delimiter: str
     line: int

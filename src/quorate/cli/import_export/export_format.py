@@ -42,6 +42,8 @@ _HYPERLOGLOG = "application/vnd.quorate.hyperloglog+json"
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
+    """One exported value of a key, with its content type and expiry."""
+
     data: bytes
     content_type: str
     expires_ms: int | None = None
@@ -80,6 +82,7 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 def write_line(key: bytes, values: list[Value]) -> bytes:
+    """Encode a key and its values as one line of an export."""
     fields = [_fields_of(value) for value in values]
     line = fields[0] if len(fields) == 1 else _Line(siblings=fields)
     try:

@@ -61,6 +61,8 @@ class _InDoubt(Exception):
 
 @dataclass
 class Importer:
+    """Stores the rows of one file in a bucket, batch by batch."""
+
     rows: Rows
     sink: BucketSink
     journal: Journal

@@ -71,6 +71,8 @@ class Progress(msgspec.Struct):
 
 @dataclass
 class Journal:
+    """The files in which an import records its progress and its rejected rows."""
+
     path: Path
     rejects_path: Path
     progress: Progress
@@ -129,6 +131,7 @@ def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
 
 
 def writing_journal(path: Path) -> AbstractContextManager[None]:
+    """Return a context in which a failure to write the journal raises `CallerError`."""
     return raise_os_errors_as(
         CallerError, f"cannot write the import journal {path}", "Choose another file with --journal"
     )
@@ -179,6 +182,8 @@ class Settings(NamedTuple):
 
 
 class RedisTls(NamedTuple):
+    """The files for a TLS connection to the Redis that is imported."""
+
     ca: Path | None = None
     certificate: Path | None = None
     key: Path | None = None

@@ -43,6 +43,8 @@ csv.field_size_limit(ROW_BYTES_MAX)
 
 
 class Row(msgspec.Struct, frozen=True, gc=False):
+    """One row of an import file: a key and its values."""
+
     line: int
     """The number of the row's first line in the file, counted from 1."""
     key: bytes

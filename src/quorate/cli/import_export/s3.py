@@ -24,6 +24,8 @@ from quorate.server.directory.json_files import raise_os_errors_as
 
 
 class PathOrS3(LocalPath):
+    """An argument that is a local path or an s3:// URL."""
+
     refusal = "the only supported kind of URL or remote path is s3://BUCKET/PREFIX"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:

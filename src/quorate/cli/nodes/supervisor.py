@@ -43,6 +43,8 @@ END_TIMEOUT_S = 5.0
 
 
 class NodeSpec(msgspec.Struct, frozen=True):
+    """How to start one node's process."""
+
     name: str
     command: list[str]
     """The command line that starts the node's process."""
@@ -52,6 +54,8 @@ class NodeSpec(msgspec.Struct, frozen=True):
 
 
 class Child:
+    """A node's process, and its state as the supervisor sees it."""
+
     def __init__(self, spec: NodeSpec, process: asyncio.subprocess.Process | ForkedNode, prefix: str) -> None:
         self.spec = spec
         self.process = process
@@ -65,6 +69,7 @@ class Child:
         self.ended = asyncio.Event()
         self.paused = False
         self.cut = False
+        """True while the node is cut off from its peers on request."""
         self.killed = False
         """True if the process was killed on request."""
 

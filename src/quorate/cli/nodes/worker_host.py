@@ -130,6 +130,7 @@ class WorkerHost:
         return specs
 
     def options(self, index: int) -> list[str]:
+        """Return the options of `quorate start` for the worker `index`."""
         options = ["--name", worker_name(self.name, index), "--data", str(self._path_of(index)), "--workers", "1"]
         if self.config_path is not None:
             options += ["--config", str(self.config_path)]

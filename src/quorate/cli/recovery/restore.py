@@ -329,6 +329,7 @@ class _Loader:
         self._partition = 0
 
     def document(self) -> dict[str, int]:
+        """Return the restore's totals for the output."""
         return {
             "keys": self.outcomes["restored"],
             **{name: self.outcomes[name] for name in ("tombstones", "deleted_since", "written_since")},

@@ -79,6 +79,7 @@ class SkippedBuckets:
         return True
 
     def report(self) -> None:
+        """Print the skipped buckets, each with its reason."""
         for bucket, reason in self.reasons.items():
             click.echo(f"bucket {printable(bucket)} was left out: {reason}", err=True)
         if self.keys:

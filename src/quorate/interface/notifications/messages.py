@@ -27,10 +27,14 @@ class Changed(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class KeysChanged(PeerMessage, frozen=True, tag=150):
+    """Reports changed keys to a node that listens for them."""
+
     changes: Annotated[list[Changed], Meta(max_length=CHANGES_PER_MESSAGE)]
 
 
 class ListenReply(PeerMessage, frozen=True, tag=152):
+    """Confirms a `Listen`."""
+
     id: Count
     sequence: Count
     """Counts the `KeysChanged` messages for the listener, including those that could not be sent, so that it can detect
@@ -44,11 +48,14 @@ class Listen(PeerMessage, frozen=True, tag=151):
 
     id: Count
     interest: Small
+    """Why the sender wants the reports: the flags `TRACKS` and `SUBSCRIBES`."""
 
     replies = (ListenReply,)
 
 
 class FrontEndReply(PeerMessage, frozen=True, tag=154):
+    """The answer to a `FrontEndAsk`."""
+
     id: Count
     words: Words
 

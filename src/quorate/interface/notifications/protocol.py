@@ -19,31 +19,39 @@ Event = tuple[str, bytes]
 
 
 class FrontEnd(Protocol):
+    """The Redis server, as the node's notifications see it."""
+
     def set_announcing(self, announces: bool) -> None:
         """Set whether any node wants reports of changed keys. The front end keeps this in a flag, which is cheap to
         check."""
 
-    def interest(self) -> int: ...
+    def interest(self) -> int:
+        """Return the flags that say why this node needs reports of changed keys."""
 
     def on_changes(self, changes: list[Changed]) -> None: ...
 
     def on_lost(self) -> None:
         """Called when reports of changes may have been lost, so any cached key may be stale."""
 
-    def answer(self, question: list[bytes]) -> list[bytes]: ...
+    def answer(self, question: list[bytes]) -> list[bytes]:
+        """Answer another node's query about this node's clients."""
 
 
 class Notifications(Protocol):
+    """Sends reports of changed keys, and queries about clients, between nodes."""
+
     interest: int
     """The `TRACKS` and `SUBSCRIBES` flags of all nodes combined. While it is 0, no change needs to be announced."""
 
     @property
-    def settings(self) -> RedisSettings: ...
+    def settings(self) -> RedisSettings:
+        """The Redis settings that all nodes share."""
 
     def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
         """Change fields of `settings` by a majority vote, and reply when all reachable members use them."""
 
-    def attach(self, front_end: FrontEnd) -> None: ...
+    def attach(self, front_end: FrontEnd) -> None:
+        """Deliver reports and queries to `front_end` from now on."""
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
         """Subscribe to the changes that `interest` needs, and reply once all reachable members are sending them."""

@@ -116,9 +116,11 @@ class HistoryDocument(msgspec.Struct, frozen=True):
 class Activity(Protocol):
     """Collects activity from all members. Each call replies once, and leaves out members that answer too late."""
 
-    def top(self, reply: Callable[[TopDocument], None]) -> None: ...
+    def top(self, reply: Callable[[TopDocument], None]) -> None:
+        """Reply with the hottest keys, the largest keys and the slowest commands."""
 
-    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None: ...
+    def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
+        """Reply with each node's figures and events since the Unix time `since_ms`."""
 
 
 def text_of(raw: bytes) -> str:

@@ -11,6 +11,8 @@ BUCKETS_PER_PAGE_MAX: Final = 1_000
 
 
 class SizesRequest(msgspec.Struct, frozen=True):
+    """A request for one page of bucket sizes."""
+
     bucket: bytes = b""
     """The only bucket to report, or empty for all."""
     cursor: str = ""
@@ -19,6 +21,8 @@ class SizesRequest(msgspec.Struct, frozen=True):
 
 
 class BucketSize(msgspec.Struct, frozen=True):
+    """The estimated size of one bucket."""
+
     name: bytes
     keys: int
     """The number of keys that a read would find. It is exact for a small bucket whose replicas agree."""
@@ -31,6 +35,8 @@ class BucketSize(msgspec.Struct, frozen=True):
 
 
 class SizesPage(msgspec.Struct, frozen=True):
+    """One page of bucket sizes."""
+
     buckets: list[BucketSize]
     """The buckets that hold keys, in no useful order. A page may be short or empty, and still have a cursor."""
     cursor: str

@@ -43,6 +43,8 @@ class Usage:
 
 
 class SlowCommand:
+    """One entry of the slow log."""
+
     def __init__(
         self, number: int, unix_ms: int, duration_us: int, arguments: list[bytes], address: str, client: bytes
     ) -> None:
@@ -123,6 +125,7 @@ class CommandLog:
         return [found[pair[1]] for pair in sorted(order)[:count]]
 
     def reset(self) -> None:
+        """Empty the slow log."""
         self.entries.clear()
         for usage in self.usages.values():
             usage.slowest = None

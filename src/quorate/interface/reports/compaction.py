@@ -56,6 +56,8 @@ class DiskRoom(msgspec.Struct, frozen=True):
 
 
 class CompactionPolicy:
+    """Decides from a store's disk usage when a compaction is due."""
+
     def __init__(self) -> None:
         self._record_bytes: int | None = None
         self._overhead_bytes = 0

@@ -29,6 +29,8 @@ _DIGITS_MAX: Final = 9
 
 
 class PendingGet(PendingReply):
+    """The pending reply of a GET."""
+
     def on_result(self, result: GetResult | Failure) -> None:
         if not isinstance(result, GetResult):
             self.fill(replies.failure(result))
@@ -47,6 +49,8 @@ class PendingGet(PendingReply):
 
 
 class PendingSet(PendingReply):
+    """The pending reply of a SET."""
+
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:

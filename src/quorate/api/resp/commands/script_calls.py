@@ -36,6 +36,8 @@ _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 class ScriptCalls:
+    """Runs the commands that one run of a script sends with `redis.call`."""
+
     def __init__(self, call: Call, read_only: bool, lookahead: Lookahead) -> None:
         self._call = call
         self._lookahead = lookahead

@@ -22,6 +22,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     client's node has already handled."""
 
     take: Take | None = None
+    """The pop to run, if the program is one."""
     commands: Sequence[list[bytes]] = ()
     command: list[bytes] | None = None
     """A single command to run. If `take` is set, this only determines the names of the keyspace events."""
@@ -34,10 +35,13 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     may_publish: bool = False
     """True if every node counts the same subscribers, so that the leader can answer a script's PUBLISH."""
     announces: bool = False
+    """True if the leader must collect keyspace events, and return them."""
     has_former_names: bool = False
+    """True if the client names keys as the first release did."""
     library: bytes = b""
     """For FCALL, the id of the library code that the client's node has found for the function."""
     may_wait: bool = False
+    """True if a pop may wait briefly at the leader for an element."""
 
     def all_commands(self) -> Sequence[list[bytes]]:
         return [self.command] if self.command else self.commands
@@ -52,6 +56,7 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     seen: list[Context] = []
     """After a pop that has found nothing, the version of each of its keys."""
     pushed: list[Key] = []
+    """The keys that the program has pushed to, and that blocked clients are watching."""
     is_aborted: bool = False
     """True if a watched key has changed."""
     events: list[tuple[Key, list[Event]]] = []
@@ -62,4 +67,5 @@ class Ran(msgspec.Struct, array_like=True, gc=False):
     integers."""
 
     def taken(self) -> Popped | Moved | Deliveries | None:
+        """The elements that the program has popped, moved or delivered, if any."""
         return _decode_deliveries(self.deliveries) if self.deliveries else self.popped or self.moved

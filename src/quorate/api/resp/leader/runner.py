@@ -43,6 +43,7 @@ class _LeaderCall(Call):
         self._leader_workspace, self._program = workspace, program
 
     def twin(self) -> Session:
+        """Return a new session for the same program."""
         twin = _LeaderCall(self.connection, self._leader_workspace, self.account, self._program)
         twin.published = self.published
         return self.copied_to(twin)
@@ -54,6 +55,7 @@ class _LeaderCall(Call):
         """Keep the rights that came with the program."""
 
     def note(self, key: Key, effects: Sequence[bytes]) -> None:
+        """Record a key's keyspace events, if the client's node has asked for them."""
         if self.announces:
             super().note(key, effects)
 
@@ -75,6 +77,8 @@ class _LeaderCall(Call):
 
 
 class ProgramRunner:
+    """Runs the programs that other nodes send to this node as their leader."""
+
     def __init__(self, connection: RespConnection) -> None:
         """`connection` has no socket. It substitutes for the connections of the clients whose programs run here."""
         self._server, self._connection = connection.server, connection

@@ -31,6 +31,8 @@ _CUT_OFF_TICKS: Final = 10
 
 
 class Sentinel:
+    """Tracks which node Sentinel clients should use as their master."""
+
     def __init__(
         self,
         store: Store,

@@ -49,6 +49,8 @@ class _Copy:
 
 
 class SubscriberCounts:
+    """Exchanges the number of subscribers of each channel with the other nodes."""
+
     def __init__(
         self, store: Store, clock: Clock, scheduler: Scheduler, subscriptions: Subscriptions, is_on: Callable[[], bool]
     ) -> None:

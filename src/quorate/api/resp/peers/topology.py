@@ -33,6 +33,8 @@ _NODE_ID_DIGITS = 40
 
 
 class SlotRange(msgspec.Struct, frozen=True):
+    """Consecutive hash slots that clients should send to one member."""
+
     first: int
     last: int
     """The last slot of the range, inclusive."""

@@ -37,6 +37,8 @@ _NAME_RULE: Final = "can only contain letters, numbers, or underscores(_) and mu
 
 
 class Function(msgspec.Struct, frozen=True):
+    """A function that a library registers."""
+
     name: str
     description: bytes | None
     flags: list[str]

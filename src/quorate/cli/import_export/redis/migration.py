@@ -52,6 +52,8 @@ STILL_DIFFERS = "the key differs after it was copied again. Stop the clients tha
 
 
 class Position(msgspec.Struct):
+    """How far the copy from Redis has come. The journal stores it."""
+
     cluster_id: str
     run_ids: list[str]
     database: int | None
@@ -59,6 +61,7 @@ class Position(msgspec.Struct):
     """The SCAN cursor of each shard, or None once the shard is copied."""
     copied: int = 0
     names_bytes: int = 0
+    """The valid length of the file with the names of the copied keys."""
 
 
 class Journal:
@@ -95,6 +98,8 @@ class Journal:
 
 
 class Result(msgspec.Struct):
+    """The totals that an import from Redis reports."""
+
     imported: int = 0
     compared: int = 0
     updated: int = 0

@@ -55,6 +55,7 @@ class Server:
     name: str
     connect: Callable[[], socket.socket]
     greeting: list[Command]
+    """The commands to send first on each new connection, such as AUTH and SELECT."""
     run_id: str = ""
     advice: str = ""
     _has_answered: bool = False
@@ -97,6 +98,7 @@ class Server:
         yield from self.pipeline_commands(commands)
 
     def info(self) -> Info:
+        """Return the fields of the server's INFO reply."""
         lines = self.call(b"INFO").decode(errors="replace").splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
 
@@ -185,6 +187,7 @@ class PageSizer:
     count: int = FIRST_COUNT
     page_bytes: int = PAGE_BYTES
     left: int = 0
+    """The number of unread elements, if it is known."""
     left_bytes: int = 0
     count_max: int = COUNT_MAX
 
@@ -194,6 +197,7 @@ class PageSizer:
             self.count = 1
 
     def received(self, elements: int, page: Any) -> None:
+        """Adjust `count` after a `page` with this many `elements` has arrived."""
         size_bytes = _size_of(page)
         self.left, self.left_bytes = self.left - elements, self.left_bytes - size_bytes
         like_the_last = self.page_bytes * max(1, elements) // (1 + size_bytes)

@@ -49,6 +49,8 @@ from quorate.values.versions.context_tokens import context_token, decode_context
 
 
 class PendingKvGet(PendingReply):
+    """The pending reply of a KV.GET."""
+
     request: GetRequest
 
     def on_result(self, result: GetResult | Failure) -> None:
@@ -65,6 +67,8 @@ class PendingKvGet(PendingReply):
 
 
 class PendingGetWithLifetimes(PendingKvGet):
+    """The pending reply of a KV.GET with the option LIFETIMES."""
+
     def on_whole(self, result: GetResult | Failure) -> None:
         if isinstance(result, Failure):
             self.fill(replies.failure(result))
@@ -77,6 +81,8 @@ class PendingGetWithLifetimes(PendingKvGet):
 
 
 class PendingFirstReleaseGet(PendingKvGet):
+    """The pending reply of a KV.GET from a client of the first release."""
+
     def on_whole(self, result: GetResult | Failure) -> None:
         if isinstance(result, Failure):
             self.fill(replies.failure(result))
@@ -86,6 +92,8 @@ class PendingFirstReleaseGet(PendingKvGet):
 
 
 class PendingKvPut(PendingReply):
+    """The pending reply of a KV.PUT or KV.DEL."""
+
     request: PutRequest
 
     def on_result(self, result: PutResult | Failure) -> None:

@@ -55,6 +55,7 @@ class _RelayingMember(NamedTuple):
         return self
 
     def tell(self, result: Admin | Failure) -> None:
+        """Reply with the result's JSON document, or with its error."""
         self.reply(replies.failure(result) if isinstance(result, Failure) else replies.json(result.document))
 
 

@@ -11,10 +11,15 @@ from quorate.interface.store import Admin
 
 
 class AdminReply(Protocol):
-    def tell(self, result: Admin | Failure) -> None: ...
+    """The pending reply of an administrative command."""
+
+    def tell(self, result: Admin | Failure) -> None:
+        """Reply with the result's JSON document, or with its error."""
 
 
 class Requester(Protocol):
+    """The sender of an administrative command: a client, or a member that relays it."""
+
     @property
     def server(self) -> RespListener: ...
 
