@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.errors import DamagedRecord
-from quorate.base.limits import KIB, MIB
+from quorate.base.limits import KIB, MIB, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Engine
 from quorate.dynamo.store.records import CommitCallback, RecordStore
 from quorate.dynamo.versions.actor import remembers
@@ -21,11 +21,12 @@ from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.metadata.view import NodeView
 from quorate.net.messages import ABSENT_DIGEST
 from quorate.replica.pages.store import PageStore
+from quorate.replica.registers.tail import Tail
 from quorate.replica.registers.traced_buckets import TracedBuckets
-from quorate.replica.retries.recent_operations import RecentOperations
+from quorate.replica.retries.recent_operations import RecentOperations, may_skip_ids
 from quorate.storage.commit_queue import CommitQueue
 from quorate.values.intent_types import Pending
-from quorate.values.registers.register_types import NO_BALLOT, Register, RegisterHead
+from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register, RegisterHead
 from quorate.values.registers.registers import (
     decode_register,
     is_later,
@@ -132,7 +133,7 @@ class RegisterStore:
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
 
-    def apply(self, key: bytes, body: bytes) -> None:
+    def apply(self, key: bytes, body: bytes, tail: Tail) -> None:
         """Store a decided record from a replica group's log, unless the local record is newer. Raises
         `StorageError`."""
         try:
@@ -141,32 +142,61 @@ class RegisterStore:
             raise DamagedRecord(str(error)) from error
         replaced = self._replaced_by(key, register)
         if replaced is not None:
-            digest, operations = replaced
+            digest, ballot, operations = replaced
+            if may_skip_ids(operations, register.operations):
+                history = tail.history_of(key, ballot, register.ballot)
+                operations = self._follow_ids(key, operations, history, register.operations)
             self._recent.note_register(key, operations, register, register.operations)
             self.note_pending(key, body)
             self._records.queue(key, body, 0, digest)
             if key in self.watched:
                 self.on_watched(key)
 
-    def _replaced_by(self, key: bytes, register: Register) -> tuple[int, tuple[int, ...]] | None:
-        """Return the digest and operation ids of the stored record that `register` will replace. Returns None if
-        `register` is not newer than the stored record."""
+    def note_inherited(self, key: bytes, latest: Held, tail: Tail, term: Ballot) -> None:
+        """Remember the operation ids that `key` has dropped in the unapplied entries of the terms before `term`.
+        Otherwise a new leader would apply a retry of one of those writes again. Raises `StorageError`."""
+        if len(operations_of(latest.register)) < REGISTER_OPERATIONS_MAX:
+            return
+        held = self._stored_unless_damaged(key)
+        history = tail.history_of(key, held.ballot, term)
+        if history:
+            last = _operations_in(history.pop())
+            self._recent.note_dropped(key, self._follow_ids(key, operations_of(held.register), history, last), last)
+
+    def _follow_ids(
+        self, key: bytes, earlier: tuple[int, ...], history: list[bytes], later: tuple[int, ...]
+    ) -> tuple[int, ...]:
+        """Remember the ids that a busy key has dropped in `history`, its records between two lists of operation ids.
+        Returns the last list that was read. Bisection decodes only enough records for their lists to overlap."""
+        if not history or not may_skip_ids(earlier, later):
+            return earlier
+        middle = len(history) // 2
+        between = _operations_in(history[middle])
+        self._recent.note_dropped(key, self._follow_ids(key, earlier, history[:middle], between), between)
+        return self._follow_ids(key, between, history[middle + 1 :], later)
+
+    def _replaced_by(self, key: bytes, register: Register) -> tuple[int, Ballot, tuple[int, ...]] | None:
+        """Return the digest, ballot and operation ids of the stored record that `register` will replace. Returns None
+        if `register` is not newer than the stored record."""
         try:
             stored = self._records.read(key)
             if stored is None:
-                return ABSENT_DIGEST, ()
+                return ABSENT_DIGEST, NO_BALLOT, ()
             head: RegisterHead = _decode_head(stored[2])
             if NO_BALLOT < head.ballot < register.ballot:
-                return stored[0], head.operations
+                return stored[0], head.ballot, head.operations
         except (DamagedRecord, msgspec.DecodeError):
             pass  # The record is damaged, or has no ballot.
-        try:
-            held = self.stored(key)
-        except DamagedRecord:
-            held = _NOTHING
+        held = self._stored_unless_damaged(key)
         if held.register is None or is_later(register, held.register):
-            return held.digest, operations_of(held.register)
+            return held.digest, held.ballot, operations_of(held.register)
         return None
+
+    def _stored_unless_damaged(self, key: bytes) -> Held:
+        try:
+            return self.stored(key)
+        except DamagedRecord:
+            return _NOTHING
 
     def _decode(self, key: bytes, body: bytes) -> Register:
         """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
@@ -290,6 +320,15 @@ class RegisterStore:
         else:
             self.note_operations(key, held, theirs)
             self.write(key, body, held, marker_after(held, theirs.clock), synced, callback, argument)
+
+
+def _operations_in(body: bytes) -> tuple[int, ...]:
+    """Return the operation ids that an encoded register lists. A damaged one lists none."""
+    try:
+        head: RegisterHead = _decode_head(body)
+    except msgspec.DecodeError:
+        return ()
+    return head.operations
 
 
 def marker_after(held: Held, clock: VersionVector) -> int:

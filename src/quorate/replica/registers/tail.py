@@ -142,6 +142,11 @@ class Tail:
             found.update(entry.records)
         return found
 
+    def history_of(self, key: bytes, after: Ballot, before: Ballot) -> list[bytes]:
+        """The records of `key` in the unapplied entries between two ballots, oldest first."""
+        entries = self.after(self.applied)
+        return [one.records[key] for one in entries if key in one.records and after < one.ballot < before]
+
     def known_decided(self, floor: Ballot) -> int:
         """Return the number of the last entry that is certainly decided, when the leader has dropped its entries up to
         `floor` and this tail lacks that entry."""

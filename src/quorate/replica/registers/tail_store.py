@@ -260,7 +260,7 @@ class TailStore:
         bucket = view.bucket_of(key)
         try:
             if bucket.serialised:
-                self._registers.apply(key, body)
+                self._registers.apply(key, body, tail)
             else:  # The bucket was converted while this write was in flight.
                 self._records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except StorageError as error:

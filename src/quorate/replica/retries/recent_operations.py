@@ -86,14 +86,17 @@ class RecentOperations:
     def note_register(self, key: bytes, listed: tuple[int, ...], record: Record, operations: tuple[int, ...]) -> None:
         """Remember the operation ids in the new `record` of a `conflicts=none` key. `operations` is the key's new list
         of recent ids, and `listed` its previous list."""
-        if len(operations) == REGISTER_OPERATIONS_MAX:
-            if operations[0] in listed:
-                self.note_unlisted(key, listed[: listed.index(operations[0])])
-            else:
-                self._note_gap(key)
+        self.note_dropped(key, listed, operations)
         for sibling in record.siblings:
             if sibling.operation:
                 self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
+
+    def note_dropped(self, key: bytes, listed: tuple[int, ...], operations: tuple[int, ...]) -> None:
+        """Remember the ids that a register has dropped when its list changed from `listed` to `operations`."""
+        if may_skip_ids(listed, operations):
+            self._note_gap(key)
+        elif len(operations) == REGISTER_OPERATIONS_MAX:
+            self.note_unlisted(key, listed[: listed.index(operations[0])])
 
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
         """Remember the ids that have dropped out of a `conflicts=none` key's list of recent operations."""
@@ -194,6 +197,11 @@ class RecentOperations:
         if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
             return False
         return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
+
+
+def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
+    """True if a register may have had writes between these two lists of its operation ids that are in neither."""
+    return len(later) == REGISTER_OPERATIONS_MAX and later[0] not in earlier
 
 
 def _digest(value: bytes, delete: bool) -> int:

@@ -181,6 +181,8 @@ class Executor:
         if self._must_load(leader, key, held):
             self._load(job, [key])
             return False
+        if leader.tail.applied < leader.first and key in leader.tail.recent:
+            self._registers.note_inherited(key, held, leader.tail, leader.term)
         write = self._begin(key, held, [one.request for one in batch], job.pages)
         value, bucket, marker = write.value, node.view.bucket_of(key), write.events.marker
         value.pages.requires_steps = bool(value.fanout) and job.precomputations < PRECOMPUTATIONS_MAX
