@@ -55,8 +55,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     action: Annotated[int, Meta(ge=1, le=15)]
     transaction: Hash = 0
-    """The transaction's id, with two exceptions. A `RESERVE` puts the number of the member that runs the transaction
-    here. A `COMMIT_ALL` puts 0, or the position at which the group's log must still end (`Transactions.delete_at`)."""
+    """The transaction's id. In a `RESERVE`, the number of the member that runs the transaction."""
     ticket: Hash = 0
     intent: Intent | None = None
     keys: tuple[KeyName, ...] = ()
@@ -65,10 +64,14 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     finished: Annotated[tuple[Hash, ...], Meta(max_length=COMMIT_RECORDS_MAX)] = ()
     """The transactions whose commit records this step removes."""
     lease_ms: WaitMs = 0
-    """How long the lock of a `RESERVE` lasts. Two other steps use it as a flag: it is nonzero if the sender of an
-    `APPLY` will request the disk sync later, or if a `RUN_BATCH` holds a blocking pop."""
+    """How long the lock of a `RESERVE` lasts. In an `APPLY`, nonzero if the sender will request the sync later."""
     puts: Body = b""
     """The encoded puts of the other keys of a `COMMIT_ALL`, or the encoded transactions of a `RUN` or `RUN_BATCH`."""
+    # The remaining fields need feature level 11.
+    log_position: Hash = 0
+    """If nonzero, a `COMMIT_ALL` runs only if its group's log still ends here (`Transactions.delete_at`)."""
+    may_wait: bool = False
+    """True if a `RUN_BATCH` holds a blocking pop, which may wait at the leader for an element."""
 
 
 Trace = Annotated[int, Meta(ge=0, le=7)]

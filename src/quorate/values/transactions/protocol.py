@@ -100,7 +100,7 @@ def is_repeatable(step: Step | None) -> bool:
 
 def may_wait(step: Step | None) -> bool:
     """True if a healthy leader may delay its answer to this step."""
-    return step is not None and (step.action == RESERVE or (step.action == RUN_BATCH and step.lease_ms > 0))
+    return step is not None and (step.action == RESERVE or step.may_wait)
 
 
 def is_speculative(request: object) -> bool:

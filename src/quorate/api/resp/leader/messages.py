@@ -40,8 +40,6 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     """True if the client names keys as the first release did."""
     library: bytes = b""
     """For FCALL, the id of the library code that the client's node has found for the function."""
-    may_wait: bool = False
-    """True if a pop may wait briefly at the leader for an element."""
 
     def all_commands(self) -> Sequence[list[bytes]]:
         return [self.command] if self.command else self.commands

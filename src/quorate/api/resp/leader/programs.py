@@ -67,7 +67,7 @@ async def run_commands(
 async def run_take(call: Call, take: Take, may_wait: bool = False) -> Ran:
     """Run a pop at the leader. With `may_wait`, it waits there for up to `POP_WAIT_MS` for an element."""
     command = list(call.command) if call.connection.announces else None
-    return await _send_alone(call, take.all_keys, False, Program(take, command=command, may_wait=may_wait))
+    return await _send_alone(call, take.all_keys, False, Program(take, command=command), may_wait)
 
 
 async def run_without_blocking(call: Call, keys: Sequence[Key]) -> Ran:
@@ -110,16 +110,25 @@ def group_for(call: Call, keys: Sequence[Key]) -> Group:
     return transactions.group_for(keys)
 
 
-async def _send_alone(call: Call, keys: Sequence[Key], only_reads: bool, program: Program) -> Ran:
+async def _send_alone(
+    call: Call, keys: Sequence[Key], only_reads: bool, program: Program, may_wait: bool = False
+) -> Ran:
     if not (group := group_for(call, keys)):
         raise Declined
-    ran = await _send(call, outbox.Sequence(call.connection.sequence.outbox), keys, only_reads, program, group)
+    sequence = outbox.Sequence(call.connection.sequence.outbox)
+    ran = await _send(call, sequence, keys, only_reads, program, group, may_wait)
     call.database.store.count("transaction_aborts" if ran.is_aborted else "transaction_commits")
     return ran
 
 
 async def _send(
-    call: Call, sequence: outbox.Sequence, keys: Sequence[Key], only_reads: bool, program: Program, group: Group = ()
+    call: Call,
+    sequence: outbox.Sequence,
+    keys: Sequence[Key],
+    only_reads: bool,
+    program: Program,
+    group: Group = (),
+    may_wait: bool = False,
 ) -> Ran:
     account, connection = call.account, call.connection
     server, has_script = connection.server, False
@@ -138,7 +147,7 @@ async def _send(
 
     def submit(resume: outbox.Resume) -> None:
         submission = Submission(call, list(keys), _encode(program), kind, resume)
-        submission.group, submission.may_wait = group, program.may_wait
+        submission.group, submission.may_wait = group, may_wait
         sequence.submit(submission)
 
     result = await steps.Wait(submit)

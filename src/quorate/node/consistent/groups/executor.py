@@ -132,8 +132,7 @@ class Executor:
         self.waiting_pops = WaitingPops(node)
         self._programs_ms = 0.0
         self._cold_reads = node.storage.cold_reads
-        self._warmed: set[bytes] = set()
-        self._may_wait = False
+        self._may_await_disk = False
         """True if the running job should pause instead of reading the disk."""
 
     def use_new_actors(self) -> None:
@@ -152,7 +151,7 @@ class Executor:
             fail(node, batch, "unavailable", f"too many replicas are read-only: {', '.join(node.peers.names(full))}")
             del requests[:count]
             return True
-        self._may_wait, self._warmed = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX, job.warmed
+        self._may_await_disk = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX
         try:
             if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
                 return False
@@ -219,9 +218,9 @@ class Executor:
         refusal = None
         if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
             keys, refusal = keys[:1], NEEDS_INTENTS
-        if step.transaction and (leader.records or step.transaction != position_of(leader.tail)):
+        if step.log_position and (leader.records or step.log_position != position_of(leader.tail)):
             keys, refusal = keys[:1], NOT_RUN
-        if self._may_wait and self._awaits_disk(job, keys):
+        if self._may_await_disk and self._awaits_disk(job, keys):
             return False
         found = {key: latest_record(self._registers, leader.tail, leader, key) for key in keys}
         if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
@@ -268,7 +267,7 @@ class Executor:
         if self._must_load(leader, job.key, held):
             self._load(job, [job.key])
             return False
-        keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, request), self._registers.watched)
+        keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, job, request), self._registers.watched)
         first = self._begin(job.key, held, [request], None, keys)
         result = result_without_running(node, leader.term.ring_version, delivery, first.value)
         if result is not None:
@@ -287,7 +286,7 @@ class Executor:
             return False
         if (keys.unloaded or (batch or keys).is_held) and job.requests[0].waits < _WAITS_MAX:
             return self._wait_for_keys(job, keys.unloaded)
-        if step.lease_ms and batch is not None and batch.has_only_read():
+        if step.may_wait and batch is not None and batch.has_only_read():
             read = [write.key for write in keys.used()[1:]]
             if self.waiting_pops.hold(job.key, job.requests[0], delivery, read):
                 return True
@@ -318,7 +317,7 @@ class Executor:
     def _begin_iteration(self) -> None:
         self._programs_ms = 0.0
 
-    def _open(self, leader: Leader, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:
+    def _open(self, leader: Leader, job: Job, request: PutRequest, name: KeyName, keys: GroupKeys) -> KeyWrite | None:
         node, view = self._node, self._node.view
         bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
         key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
@@ -327,7 +326,7 @@ class Executor:
         keys.is_held = self._lock_table.holds_off(key, 0)
         if keys.first is not None and key == keys.first.key:
             return None if keys.is_held else keys.first
-        if self._may_wait and key not in self._warmed and self._cold_reads.cold_for([key], True):
+        if self._may_await_disk and key not in job.warmed and self._cold_reads.cold_for([key], True):
             keys.cold.append(key)
             return None
         held = latest_record(self._registers, leader.tail, leader, key)
@@ -431,7 +430,7 @@ class Executor:
         if pages is not None and pages.incremental is not None:
             events.minted = pages.incremental.minted
         elif (base is not None and base.elements) or any(map(_may_have_elements, requests)):
-            pages = storage.pages.of(key, self._may_wait)
+            pages = storage.pages.of(key, self._may_await_disk)
         ttl_ms, fanout = node.view.bucket_of(key).ttl_ms, node.ports.options.page_fanout
         clock = node.ports.clock if keys is None else keys.clock
         value = RegisterValue(events.next, clock, key, base, ttl_ms, pages, fanout)

@@ -152,7 +152,7 @@ class Committer:
         traffic.countdown += 1
         used = next((key for key, writes in uses if writes), uses[0][0])
         holder = self._batch_keys.beside(self._live(used), group, slot)
-        step = Step(RUN_BATCH, lease_ms=limits.POP_WAIT_MS if waits else 0, puts=_encode(batch))
+        step = Step(RUN_BATCH, puts=_encode(batch), may_wait=waits)
         request, close = self.label(PutRequest(*holder, step=step))
         return request, self._backup_pause.counted(close)
 

@@ -62,7 +62,7 @@ class GuardedDeletes:
     ) -> None:
         live = self._node.view.bucket_epochs.live
         puts = [PutRequest(live(bucket), key, delete=True) for bucket, key in keys]
-        put = replace(puts[0], step=Step(COMMIT_ALL, position, puts=msgspec.msgpack.encode(puts[1:])))
+        put = replace(puts[0], step=Step(COMMIT_ALL, puts=msgspec.msgpack.encode(puts[1:]), log_position=position))
         if not self._one_round.group_of([(one.bucket, one.key) for one in puts]):
             reply(CommitResult(False))
             return
