@@ -250,7 +250,7 @@ def test_a_restore_through_a_non_replica_is_visible_even_if_it_missed_one_voter(
 
 @pytest.mark.sources
 def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(monkeypatch):
-    def fail(key, body):
+    def fail(key, body, tail):
         raise StorageError("input/output error")
 
     cluster = GroupCluster()
