@@ -22,7 +22,7 @@ class CausalGraph:
         self._pasts: list[History] = []
 
     def add(self, seen: History) -> Event:
-        """A new event whose writer has seen `seen`."""
+        """Create an event whose writer has seen `seen`."""
         self._pasts.append(seen)
         return len(self._pasts) - 1
 

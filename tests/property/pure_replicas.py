@@ -84,14 +84,14 @@ class PureStore:
         self.epochs = EpochCounter(member, first_epoch(BIRTH_MS, 0))
 
     def wipe(self) -> None:
-        """A new, empty disk, some seconds later."""
+        """Replace the disk with an empty one, whose epochs start ten seconds after those of the previous disk."""
         self.incarnations += 1
         self.disk = Disk()
         self.floor_epoch = 0
         self.epochs = EpochCounter(self.member, first_epoch(BIRTH_MS + 10_000 * self.incarnations, 0))
 
     def lose_unsynced(self, older: Disk) -> None:
-        """The machine went down; the disk holds what it held at some earlier time. Reserved epochs were synced."""
+        """Simulate a power loss: revert the disk to `older`. Reserved epochs survive, because they were synced."""
         self.disk = older
         self.epochs = EpochCounter(self.member, self.epochs.reserve(1))
         self.floor_epoch = self.epochs.next_epoch
@@ -149,7 +149,7 @@ class PureReplicas:
         self.graph = CausalGraph()
         self.stores = [PureStore(member, choose_actor) for member in range(1, count + 1)]
         self.last_write_wins = last_write_wins
-        self.times: list[int] = []
+        self.event_times: list[int] = []
 
     def put(
         self, at: PureStore, reading: Reading | None = None, wall_ms: int = BIRTH_MS, *, delete: bool = False
@@ -163,7 +163,7 @@ class PureReplicas:
         kind = TOMBSTONE if delete else VALUE
         value = b"" if delete else b"%d" % event
         record = update(disk.record, reading.context, actor, time, value, "", kind, 0, event + 1)
-        self.times.append(time)
+        self.event_times.append(time)
         known = disk.known | reading.seen | {event}
         at.disk = Disk(self._settle(record), disk.marker or actor, known, disk.lifetimes)
         return event
@@ -230,8 +230,8 @@ class PureReplicas:
         known = store.disk.known
         if not self.last_write_wins:
             return self.graph.standing(known)
-        latest = max((self.times[event] for event in known), default=0)
-        return {event for event in self.graph.standing(known) if self.times[event] == latest}
+        latest = max((self.event_times[event] for event in known), default=0)
+        return {event for event in self.graph.standing(known) if self.event_times[event] == latest}
 
     def verify(self, store: PureStore) -> None:
         """Compare one store with the reference model."""
@@ -245,7 +245,7 @@ class PureReplicas:
             assert len(held) == 1 and held <= expected, "one of the latest standing events"
         else:
             assert held == expected
-        assert context_of(record).time == max(self.times[event] for event in store.disk.known)
+        assert context_of(record).time == max(self.event_times[event] for event in store.disk.known)
         for sibling in without_losers(record.siblings):
             changes = [change for change in store.disk.lifetimes if change[0] == sibling.operation - 1]
             _, count, expiry_ms = max(changes, key=_rank, default=(0, 0, 0))

@@ -32,7 +32,7 @@ Command = tuple[str, int]
 
 
 class SeededRng:
-    """`Rng` from a seed."""
+    """A seeded implementation of the `Rng` port."""
 
     def __init__(self, seed: random.Random) -> None:
         self._seed = seed
@@ -133,7 +133,7 @@ class Node:
         assert after.ring.position >= before.ring.position, "a decided ring was forgotten"
         self.disk = state
         if after.accepted is not None:
-            self.network.referee.on_vote(self.number, after.ring.id, after.accepted)
+            self.network.safety_checker.on_vote(self.number, after.ring.id, after.accepted)
 
     def after(self, delay_ms: float, action: Callable[[], None]) -> None:
         incarnation = self.incarnation
@@ -150,7 +150,7 @@ class Node:
         delay_ms = self.network.random.uniform(0, 1_000 if slow else 20)
         delay_ms = max(delay_ms, self.write_free_ms - self.network.now_ms + 0.01)  # writes are done in order
         self.write_free_ms = self.network.now_ms + delay_ms
-        if self.network.hasty:
+        if self.network.replies_before_sync:
             then(held.saved())
 
         def written() -> None:
@@ -158,7 +158,7 @@ class Node:
             self.write(raw)
             if not self.network.calm and self.network.random.random() < 0.02:
                 self.network.crash(self)
-            elif not self.network.hasty:
+            elif not self.network.replies_before_sync:
                 then(held.saved())
 
         self.after(delay_ms, written)
@@ -171,7 +171,9 @@ class Node:
     def receive(self, sender: int, message: Any) -> None:
         def answer(reply: Any) -> None:
             if isinstance(reply, rc.Assent):
-                self.network.referee.on_vote(self.number, message.base, rc.Accepted(message.ballot, message.value))
+                self.network.safety_checker.on_vote(
+                    self.number, message.base, rc.Accepted(message.ballot, message.value)
+                )
             self.send(sender, reply)
 
         chain = self.chain
@@ -195,11 +197,11 @@ class Node:
             for to, question in self.proposer.on_reply(sender, message):
                 self.send(to, question)
             self.look_at(self.proposer)
-        self.network.referee.on_belief(chain.ring)
+        self.network.safety_checker.on_belief(chain.ring)
 
     def learn(self, ring: RingValue) -> None:
-        self.network.referee.on_belief(ring)
-        self.once_durable(self.chain.learn(ring), lambda _: self.pursue())
+        self.network.safety_checker.on_belief(ring)
+        self.once_durable(self.chain.learn(ring), lambda _: self.propose_next_command())
 
     def tick(self) -> None:
         peers = [number for number in self.network.nodes if number != self.number]
@@ -212,7 +214,7 @@ class Node:
         if unfinished is not None and unfinished == self.seen_unfinished and not self.busy:
             self.propose(unfinished)
         self.seen_unfinished = unfinished
-        self.pursue()
+        self.propose_next_command()
         self.after(GOSSIP_MS, self.tick)
 
     def on_recall_answer(self, sender: int, answer: rc.RecoveryAnswer) -> None:
@@ -225,7 +227,7 @@ class Node:
         elif recovery.memory is not None:
             self.once_durable(self.chain.recover(recovery), lambda _: None)
 
-    def pursue(self) -> None:
+    def propose_next_command(self) -> None:
         """Continue with the operator's commands."""
         done = applied(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
@@ -276,7 +278,7 @@ class Node:
 
         def again() -> None:
             self.busy = False
-            self.pursue()
+            self.propose_next_command()
 
         self.after(delay_ms, again)
 
@@ -286,7 +288,7 @@ class Network:
 
     def __init__(self, seed: int, voters: int = 3, joiners: int = 2, founding: Memory = Memory.WHOLE) -> None:
         self.random = random.Random(seed)
-        self.hasty = False
+        self.replies_before_sync = False
         """A planted bug: replies are sent before the state that they report is durable."""
         self.slow_disk = 0.1
         self.calm = False
@@ -298,7 +300,7 @@ class Network:
         self.wiped_memory = Memory.LOST
         self.wipes = 0
         first = genesis(tuple(range(1, voters + 1)))
-        self.referee = SafetyChecker(first)
+        self.safety_checker = SafetyChecker(first)
         self.nodes: dict[int, Node] = {}
         for number in range(1, voters + joiners + 1):
             memory = founding if number <= voters else Memory.WHOLE
@@ -350,7 +352,7 @@ class Network:
         self.wipes += 1
 
     def fault(self) -> None:
-        """One random fault, and the next one later."""
+        """Inject one random fault, and schedule the next one."""
         if self.calm:
             return
         numbers = sorted(self.nodes)
@@ -371,13 +373,13 @@ class Network:
         self.at(self.random.uniform(50, 1_500), self.fault)
 
     def order(self, command: Command, number: int, at_ms: float) -> None:
-        """An operator gives `command` to a node at some time."""
+        """Schedule an operator's `command` for node `number`."""
 
         def ordered() -> None:
             node = self.nodes[number]
             node.commands.append(command)
             if node.up:
-                node.pursue()
+                node.propose_next_command()
 
         self.at(at_ms, ordered)
 
@@ -395,7 +397,7 @@ class Network:
                 node.start()
 
     def settled(self, commands: list[Command]) -> bool:
-        """Every command is in the ring, and every node has confirmed that ring."""
+        """True if every command is in the ring, and every node has confirmed that ring."""
         rings = [node.chain.confirmed for node in self.nodes.values()]
         return all(ring == rings[0] for ring in rings) and sorted(applied(rings[0])) == sorted(commands)
 
@@ -427,5 +429,5 @@ def run_schedule(
         (node.number, node.chain.ring.version, node.chain.memory, node.commands) for node in network.nodes.values()
     ]
     assert network.settled(commands), f"never settled: {found}"
-    assert len(network.referee.chosen) == len(commands), "each command made one version"
+    assert len(network.safety_checker.chosen) == len(commands), "each command made one version"
     return network

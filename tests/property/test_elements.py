@@ -49,7 +49,7 @@ from tests.sampling import first_of
 
 SEEDS = first_of(range(16))
 HISTORIES = 12
-"""The number of steps for each seed."""
+"""The number of random histories for each seed."""
 INCREMENTS_MAX = 30
 NOTHING = Record({}, [])
 FIELDS = (HASH + b"a", HASH + b"b")
@@ -58,7 +58,7 @@ NEVER = 1 << 62
 
 @dataclass(frozen=True, eq=False)
 class Event:
-    """One write. `past`: the events that its writer had seen."""
+    """One write. `past` holds the events that its writer had seen."""
 
     now_ms: int
     past: frozenset[Event]
@@ -137,7 +137,7 @@ class History:
             self.begin_with_old_record(self.replicas[0])
 
     def begin_with_old_record(self, replica: Replica) -> None:
-        """Two increments, in the form that the second release stored: without generations, runs or marks."""
+        """Start with two increments in the second release's format, which has no generations, runs or marks."""
         totals: dict[bytes, Element] = {}
         for counter, amount in ((1, 1), (65, 4)):
             name, event = self.rng.choice(self.names), (replica.actor, counter, replica.time(self.now_ms))
@@ -146,9 +146,9 @@ class History:
             elements = (Element(b"", *event, None), *lifetime, *[totals[one] for one in sorted(totals)])
             replica.record = Record({replica.actor: counter}, [], elements)
             self.increments += 1
-            self.note(replica, name=name, amount=amount)
+            self.record_event(replica, name=name, amount=amount)
 
-    def note(self, replica: Replica, past: Known | None = None, **fields: object) -> None:
+    def record_event(self, replica: Replica, past: Known | None = None, **fields: object) -> None:
         expiry_ms = expiry_of(replica.read(self.now_ms))
         event = Event(self.now_ms, replica.known if past is None else past, expiry_ms=expiry_ms, **fields)
         replica.known |= {event, *event.past}
@@ -157,7 +157,7 @@ class History:
         name, amount = self.rng.choice(self.names), 4**self.increments
         self.increments += 1
         replica.write(self.now_ms, Change(ADD, name, amount))
-        self.note(replica, name=name, amount=amount)
+        self.record_event(replica, name=name, amount=amount)
 
     def reset(self, replica: Replica) -> None:
         rng, name = self.rng, self.rng.choice(self.names)
@@ -165,7 +165,7 @@ class History:
             record, known = rng.choice(self.copies[-12:])
             seen = decode_context(encode_context(got(record, 1, self.now_ms).context))
             replica.put(self.now_ms, seen, rng.choice([VALUE, TOMBSTONE]))
-            self.note(replica, known, resets=self.names)
+            self.record_event(replica, known, resets=self.names)
             return
         if name == COUNTER:
             change = rng.choice([Change(EXCHANGE, b"", b"0"), Change(EXCHANGE, b""), Change(CLEAR, b"")])
@@ -174,7 +174,7 @@ class History:
         read, is_take = totals(replica.read(self.now_ms)), change.action == EXCHANGE
         spares = frozenset(one for one in replica.known if is_take and one.amount and not times_counted(one, read))
         if replica.write(self.now_ms, change):
-            self.note(replica, resets=(name,) if change.name else self.names, spares=spares)
+            self.record_event(replica, resets=(name,) if change.name else self.names, spares=spares)
 
     def step(self) -> Replica:
         rng, replica = self.rng, self.rng.choice(self.replicas)
@@ -188,7 +188,7 @@ class History:
             replica.actor += 1  # The replica has restarted.
         elif choice < 0.65 and self.lifetimes and replica.read(self.now_ms).found:
             replica.set_lifetime(self.now_ms, rng.choice([0, self.now_ms + 3, self.now_ms + 40, self.now_ms + 200]))
-            self.note(replica, sets_expiry=True)
+            self.record_event(replica, sets_expiry=True)
         else:
             record, known = rng.choice(self.copies[-8:])
             replica.record, replica.known = sync(replica.record, record), replica.known | known

@@ -60,7 +60,7 @@ class RecoveryModel:
             (2, self.wipe),
             (1, self.die),
             (9, self.ask),
-            (5, self.tell),
+            (5, self.spread_ring),
             (3, self.decide),
             (3, self.force),
         ]
@@ -97,7 +97,7 @@ class RecoveryModel:
         elif recovery.has_result:
             done(chain.recover(recovery))
 
-    def tell(self) -> None:
+    def spread_ring(self) -> None:
         ring = self.chains[self.pick()].ring
         for number in list(self.chains):
             if self.random.random() < 0.5:

@@ -18,7 +18,7 @@ from tests.sampling import examples
 from tests.unit.dynamo.store.node_ports import node_ports
 from tests.unit.small_cluster import DictEngine, Ports, World
 
-write_replicas = st.integers(1, 3)
+home_replicas = st.integers(1, 3)
 keys = st.sampled_from([b"\x00\x01\x01ba", b"\x00\x01\x01bb", b"\x00\x02\x01ba"])
 BYTES_MAX = 700
 
@@ -40,7 +40,7 @@ class HintStoreMachine(RuleBasedStateMachine):
         self.commits = CommitQueue(self.engine, self.ports, lambda error: None)
         self.store = HintStore(node_ports(self.engine, self.ports, hints_bytes_max=BYTES_MAX), self.commits, Values())
 
-    @rule(home=write_replicas, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))
+    @rule(home=home_replicas, key=keys, actor=st.integers(1, 4), size=st.integers(0, 60))
     def keep(self, home: int, key: bytes, actor: int, size: int) -> None:
         counter = self.counters[actor] = self.counters.get(actor, 0) + 1
         new = Record({actor: counter}, [Sibling(actor, counter, counter << 16, b"v" * size)])
@@ -53,7 +53,7 @@ class HintStoreMachine(RuleBasedStateMachine):
             return
         self.expected[home, key] = new if old is None else sync(old, new)
 
-    @rule(home=write_replicas)
+    @rule(home=home_replicas)
     def send(self, home: int) -> None:
         self.sent = self.store.page(home, b"", 10)
         assert [pair[0] for pair in self.sent] == [hint_key(home, key) for key in sorted(self.keys_of(home))]

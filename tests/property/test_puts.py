@@ -107,7 +107,7 @@ class KeyHistory:
             copy.known, copy.incarnations = NOTHING, copy.incarnations + 1
 
     def set_back(self, place: int, steps_back: int) -> None:
-        """The disk goes back to an earlier state."""
+        """Roll the store's disk back to an earlier state."""
         copy = self.copies[place]
         stored, known = copy.earlier[-1 - steps_back % len(copy.earlier)]
         now = copy.records.read(self.key)

@@ -90,7 +90,7 @@ class Copies:
             assert encode_record(synced(pages, *pair)) == encode_record(merged)
         self.plain[at], self.paged[at] = sync(self.plain[at], self.plain[other]), merged
 
-    def do(self, kind: bytes, step: str, at: int, argument) -> None:
+    def run_step(self, kind: bytes, step: str, at: int, argument) -> None:
         if step == "merge":
             self.merge(at, argument)
         elif step == "prepare":
@@ -108,14 +108,14 @@ class Copies:
 def test_reset_markers_give_the_same_counts_in_trees_as_in_the_record(history: list[tuple], kind: bytes):
     copies = Copies()
     for step in SHARED:
-        copies.do(kind, *step)
+        copies.run_step(kind, *step)
     for steps, last, wait_ms in history:
-        copies.do(kind, *last)
+        copies.run_step(kind, *last)
         copies.now_ms += wait_ms
         for step in steps:
-            copies.do(kind, *step)
+            copies.run_step(kind, *step)
     for at, other in ((0, 1), (2, 0), (1, 2)):
-        copies.do(kind, "merge", at, other)
+        copies.run_step(kind, "merge", at, other)
 
 
 def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(8)) -> Record:
@@ -125,12 +125,12 @@ def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(
 def test_a_slow_merge_of_reset_trees_includes_a_ttl_change_made_while_it_ran():
     copies = Copies()
     for step in [*SHARED, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
-        copies.do(HASH, *step)
+        copies.run_step(HASH, *step)
     copies.now_ms += 2_000
-    copies.do(HASH, "add", 2, [1])
+    copies.run_step(HASH, "add", 2, [1])
     copies.now_ms -= 1_999
     for step in [("prepare", 1, 2), ("expire", 1, 1_000), ("merge", 1, 2)]:
-        copies.do(HASH, *step)
+        copies.run_step(HASH, *step)
 
 
 def test_reset_trees_are_kept_while_a_replica_is_away_and_stay_dropped_after_merges():

@@ -150,7 +150,7 @@ def test_a_new_cluster_without_any_stored_votes_can_decide(block: int) -> None:
 def test_the_same_seed_gives_the_same_run() -> None:
     first, second = run_schedule(7), run_schedule(7)
     assert first.now_ms == second.now_ms
-    assert first.referee.chosen == second.referee.chosen
+    assert first.safety_checker.chosen == second.safety_checker.chosen
 
 
 def no_bug(_: Monkey) -> None:
@@ -220,7 +220,7 @@ def votes_on_an_older_ring(monkeypatch: Monkey) -> None:
 
 
 def hasty(network: Network) -> None:
-    network.hasty = True
+    network.replies_before_sync = True
     network.slow_disk = 0.8
 
 

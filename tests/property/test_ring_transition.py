@@ -427,7 +427,7 @@ def assert_few_moves(before: Side, after: Side) -> None:
 def changed(
     ring: StagedRing, kind: str, joiners: list[Member], old: list[int], weight: int, quorum: Quorum, rng: Random
 ) -> StagedRing:
-    """The version that begins a change of this kind, of one member or of several; raises `CallerError`."""
+    """Return the ring version that begins a change of this kind, of one or more members. Raises `CallerError`."""
     if kind == "force":
         lost = rng.sample(ring.members, rng.randrange(1, max(2, len(ring.members))))
         return plan_force(ring, [one.number for one in lost], [quorum])[0]

@@ -42,7 +42,7 @@ class Stores(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.stores = {number: CollectionStamps({}) for number in MEMBERS}
-        self.twins = {number: ReferenceStore() for number in MEMBERS}
+        self.reference_stores = {number: ReferenceStore() for number in MEMBERS}
         self.history: dict[int, list[tuple[dict[int, tuple[int, int]], set[Proof]]]] = {
             n: [({}, set())] for n in MEMBERS
         }
@@ -65,7 +65,7 @@ class Stores(RuleBasedStateMachine):
             if store.may_confirm(proof.partitions, proof.stamp):
                 store.confirm(proof.partitions, proof.stamp)
                 proof.confirmed_by.add(number)
-                self.twins[number].took_part.add(proof)
+                self.reference_stores[number].took_part.add(proof)
 
     @rule(which=latest, reached=reached)
     def collect(self, which: int, reached: set[int]) -> None:
@@ -76,7 +76,7 @@ class Stores(RuleBasedStateMachine):
         for proof in self.proofs[-1 - which :][:1]:
             if len(proof.confirmed_by) < len(MEMBERS):
                 return
-            if any(proof not in twin.took_part for twin in self.twins.values()):
+            if any(proof not in twin.took_part for twin in self.reference_stores.values()):
                 return  # The store was restored since, and does not remember the first request.
             for number in reached:
                 self.stores[number].record_all_confirmed(proof.partitions, proof.stamp)
@@ -98,8 +98,8 @@ class Stores(RuleBasedStateMachine):
         """Restore a store to one of its latest states, and let it meet all peers again."""
         stamps, took_part = self.history[number][-1 - ago :][0]
         self.stores[number] = CollectionStamps(stamps)
-        self.twins[number].took_part = set(took_part)
-        self.twins[number].set_back = True
+        self.reference_stores[number].took_part = set(took_part)
+        self.reference_stores[number].set_back = True
         for other in MEMBERS:
             if other != number:
                 self.meet(number, other)
@@ -115,15 +115,19 @@ class Stores(RuleBasedStateMachine):
     def _check_found(self, number: int, peer: int) -> None:
         """Check that `number` knows of every removal that `peer` took part in and `number` missed."""
         for proof in self.proofs:
-            if proof.removed and proof in self.twins[peer].took_part and proof not in self.twins[number].took_part:
+            if (
+                proof.removed
+                and proof in self.reference_stores[peer].took_part
+                and proof not in self.reference_stores[number].took_part
+            ):
                 missed = self.stores[number].missed
                 known = {p for p in proof.partitions if self.stores[peer].stamps.get(p, (0, 0))[1] >= proof.stamp}
                 assert all(partition in missed for partition in known), (proof.stamp, missed)
 
     @rule(number=member)
     def catch_up(self, number: int) -> None:
-        """The store has discarded everything older than the collected tombstones."""
-        store, twin = self.stores[number], self.twins[number]
+        """Record that the store has discarded everything older than the collected tombstones."""
+        store, twin = self.stores[number], self.reference_stores[number]
         for partition, stamp in list(store.missed.items()):
             store.catch_up(partition)
             assert store.stamps[partition] == (stamp, stamp)
@@ -135,17 +139,17 @@ class Stores(RuleBasedStateMachine):
     @invariant()
     def remember(self) -> None:
         for number, store in self.stores.items():
-            state = dict(store.stamps), set(self.twins[number].took_part)
+            state = dict(store.stamps), set(self.reference_stores[number].took_part)
             if state != self.history[number][-1]:
                 self.history[number].append(state)
 
     @invariant()
-    def nobody_is_accused_who_was_never_set_back(self) -> None:
+    def only_restored_stores_are_flagged(self) -> None:
         for number, store in self.stores.items():
-            assert not store.missed or self.twins[number].set_back
+            assert not store.missed or self.reference_stores[number].set_back
 
     @invariant()
-    def stamps_say_the_same_as_after_a_restart(self) -> None:
+    def stamps_survive_a_restart(self) -> None:
         for store in self.stores.values():
             assert CollectionStamps(store.stamps).missed == store.missed
 

@@ -69,12 +69,12 @@ class TreesMachine(RuleBasedStateMachine):
         self.digests: dict[bytes, int] = {}
         self.whole: dict[bytes, bytes] = {}
         self.written = 0
-        self.take_node()
+        self.refresh_node_and_engine()
         for key in KEYS:
             self.put(key, True)
         self.cluster.world.run(20)
 
-    def take_node(self) -> None:
+    def refresh_node_and_engine(self) -> None:
         self.node = self.cluster.nodes[1]
         self.engine = self.cluster.engines[1]
 
@@ -111,7 +111,7 @@ class TreesMachine(RuleBasedStateMachine):
         assert self.node.storage.records.read(key) is not None, "a merge leaves a whole record"
 
     @rule(key=keys)
-    def merge_upon_what_is_here(self, key: bytes) -> None:
+    def merge_successor_of_local_record(self, key: bytes) -> None:
         self.written += 1
         records = self.node.storage.records
         found = records.previous(key)
@@ -147,7 +147,7 @@ class TreesMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.whole and not self.forgetful)
     @rule()
-    def the_disk_mends_itself(self) -> None:
+    def restore_damaged_record(self) -> None:
         key, stored = self.whole.popitem()
         if (Space.DATA, key) in self.engine.data:
             self.engine.data[Space.DATA, key] = stored
@@ -157,7 +157,7 @@ class TreesMachine(RuleBasedStateMachine):
         self.cluster.world.run(0)
 
     @rule(callbacks=st.integers(1, 3))
-    def go_on(self, callbacks: int) -> None:
+    def run_callbacks(self, callbacks: int) -> None:
         for _ in range(callbacks):
             self.cluster.world.step()
 
@@ -198,7 +198,7 @@ class TreesMachine(RuleBasedStateMachine):
             stored = self.engine.data[Space.META, documents[0]]
             self.engine.data[Space.META, documents[0]] = stored[:-1] + bytes([stored[-1] ^ 1])
         self.cluster.boot(1)
-        self.take_node()
+        self.refresh_node_and_engine()
         self.cluster.world.run(0)
 
     @invariant()

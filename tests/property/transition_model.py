@@ -183,12 +183,12 @@ class Model:
         self.mistakes = mistakes
         self.dead = 1 << dead if dead else 0
         self.placements = [OnePartition(ring, partition) for ring in rings]
-        self.served: list[JointPlacement] = [
+        self.joint_placements: list[JointPlacement] = [
             made.of(partition, terms.scheme) for made, terms in zip(self.placements, self.terms, strict=True)
         ]
-        self.nodes = tuple(sorted({number for placed in self.served for number in placed.write_replicas}))
-        self.write_replicas = [mask(placed.write_replicas) for placed in self.served]
-        self.read = [mask(self._readers(placed)) for placed in self.served]
+        self.nodes = tuple(sorted({number for placed in self.joint_placements for number in placed.write_replicas}))
+        self.write_replicas = [mask(placed.write_replicas) for placed in self.joint_placements]
+        self.read = [mask(self._readers(placed)) for placed in self.joint_placements]
         self.sides = [self._sides(version) for version in range(len(rings))]
         self.began = [ring.transition.began if ring.transition else 0 for ring in rings]
         self._advances: dict[tuple[int, tuple[int, ...], tuple[int, ...]], bool] = {}
@@ -251,7 +251,7 @@ class Model:
 
     def _sides(self, version: int) -> list[tuple[int, int]]:
         """Return each side that counts, with the number of its replicas that must acknowledge."""
-        placed, terms, mistakes = self.served[version], self.terms[version], self.mistakes
+        placed, terms, mistakes = self.joint_placements[version], self.terms[version], self.mistakes
         found = [(mask(placed.sides[0]), terms.before.w)]
         found.append((mask(placed.sides[-1]), terms.before.w if mistakes.one_w else terms.w))
         return found if mistakes.write_only is None or not placed.changing else [found[mistakes.write_only]]
@@ -264,7 +264,9 @@ class Model:
         if self.began[version] != self.began[versions[node]]:
             compared[node] = 0
         versions[node] = version
-        keeps = mask(self.served[version].sides[-1]) if self.mistakes.early_drop else self.write_replicas[version]
+        keeps = (
+            mask(self.joint_placements[version].sides[-1]) if self.mistakes.early_drop else self.write_replicas[version]
+        )
         writes = state.writes
         if not keeps >> node & 1:
             writes = tuple((at, accepted, held & ~(1 << node)) for at, accepted, held in writes)
@@ -273,7 +275,7 @@ class Model:
     def _compare(self, state: State, node: int, source: int) -> State | None:
         version = state.versions[node]
         transition = self.rings[version].transition
-        placed = self.served[version]
+        placed = self.joint_placements[version]
         if transition is None or state.compared[node] >> source & 1 or state.filled[node] == transition.began:
             return None  # Further data at a filled node could only help, so it is not modelled.
         before, after = placed.sides[0], placed.sides[-1]
@@ -294,7 +296,7 @@ class Model:
     def _whole(self, version: int, node: int, compared: int) -> bool:
         """Return whether the node would report itself as filled if all others were down, which is the weakest
         condition."""
-        placed, transition = self.served[version], self.rings[version].transition
+        placed, transition = self.joint_placements[version], self.rings[version].transition
         assert transition is not None
         before = placed.sides[0]
         known = [number for number in before if compared >> number & 1]
@@ -333,14 +335,14 @@ class Model:
         if known is None:
             confirmed = {node: self.rings[state.versions[node]].version for node in self.nodes}
             if transition.stage == Stage.READ_NEW:
-                lagging = [node for node in self.served[now].sides[0] if confirmed[node] < transition.since]
+                lagging = [node for node in self.joint_placements[now].sides[0] if confirmed[node] < transition.since]
                 confirmed.update(dict.fromkeys(lagging[: self.mistakes.confirmations_short], transition.since))
             filled = {node: state.filled[node] for node in self.nodes}
             if self.mistakes.stale_fill:
                 filled = {node: transition.began if version else 0 for node, version in filled.items()}
             if self.mistakes.newcomers_only:
-                filled.update(dict.fromkeys(self.served[now].sides[0], transition.began))
-            after = self.served[now].sides[-1]
+                filled.update(dict.fromkeys(self.joint_placements[now].sides[0], transition.began))
+            after = self.joint_placements[now].sides[-1]
             unfilled = [node for node in after if filled[node] != transition.began]
             filled.update(dict.fromkeys(unfilled[: self.mistakes.filled_short], transition.began))
             known = may_advance(self.placements[now], confirmed, filled, [self.terms[now]], self.nodes) is None

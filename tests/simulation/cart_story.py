@@ -50,6 +50,7 @@ class CartStory:
             sys.exit("the cluster did not come up")
 
     def seconds(self, seconds: float) -> None:
+        """Advance virtual time by `seconds`."""
         self.simulation.advance(seconds * 1000)
 
     def hours(self, hours: int) -> None:
@@ -78,7 +79,7 @@ class CartStory:
         socket.feed(line.encode() + b"\r\n")
         return socket
 
-    def tell(self, what: str, expected: str) -> None:
+    def print_step(self, what: str, expected: str) -> None:
         """Print one line with the step, what readers see, and the contents of each disk."""
         up = [number for number, machine in self.cluster.machines.items() if machine.ready]
         [fields] = self.redis((up[-1], "HGETALL carts:alice"))
@@ -95,33 +96,33 @@ def main() -> int:
     story = CartStory()
     cluster = story.cluster
     story.redis((1, "HSET carts:alice eggs 6 milk 1"))
-    story.tell("Alice puts eggs and milk into her cart.", "6 eggs, 1 milk")
+    story.print_step("Alice puts eggs and milk into her cart.", "6 eggs, 1 milk")
     story.hours(1)
     snapshot = copy.deepcopy(cluster.machines[AWAY].disk.values)
     cluster.kill(AWAY)
-    story.tell("n3 goes down. A copy of its disk is kept.", "6 eggs, 1 milk")
+    story.print_step("n3 goes down. A copy of its disk is kept.", "6 eggs, 1 milk")
     story.redis((1, "HINCRBY carts:alice eggs 2"), (2, "HINCRBY carts:alice eggs 4"))
-    story.tell("Her phone adds 2 eggs, and her laptop 4, at the same moment.", "12 eggs, 1 milk")
+    story.print_step("Her phone adds 2 eggs, and her laptop 4, at the same moment.", "12 eggs, 1 milk")
     story.redis((2, "HDEL carts:alice milk"))
-    story.tell("She removes the milk. Hints for n3 are stored.", "12 eggs")
+    story.print_step("She removes the milk. Hints for n3 are stored.", "12 eggs")
     story.hours(13)
-    story.tell("After 13 hours, the other replicas have taken the hints.", "12 eggs")
+    story.print_step("After 13 hours, the other replicas have taken the hints.", "12 eggs")
     cluster.start(AWAY)
     story.until_well()
     story.seconds(30)
-    story.tell("n3 returns with milk on its disk. The milk stays removed.", "12 eggs")
+    story.print_step("n3 returns with milk on its disk. The milk stays removed.", "12 eggs")
     cluster.kill(AWAY)
     story.seconds(1)
     story.redis((1, "DEL carts:alice"))
-    story.tell("n3 goes down again. Alice pays, and her cart is deleted.", "")
+    story.print_step("n3 goes down again. Alice pays, and her cart is deleted.", "")
     story.hours(48)
-    story.tell("After two days, the tombstone stays, because n3 is down.", "")
+    story.print_step("After two days, the tombstone stays, because n3 is down.", "")
     cluster.start(AWAY)
     story.until_well()
     story.seconds(30)
-    story.tell("n3 returns with 12 eggs on its disk. The cart stays empty.", "")
+    story.print_step("n3 returns with 12 eggs on its disk. The cart stays empty.", "")
     story.hours(1)
-    story.tell("All nodes have confirmed the delete, so the tombstone is gone.", "")
+    story.print_step("All nodes have confirmed the delete, so the tombstone is gone.", "")
     cluster.kill(AWAY)
     disk = cluster.machines[AWAY].disk
     disk.values = snapshot
@@ -129,9 +130,9 @@ def main() -> int:
     cluster.start(AWAY)
     story.until_well()
     story.seconds(30)
-    story.tell("n3 is restored from the old copy. The cart stays empty.", "")
+    story.print_step("n3 is restored from the old copy. The cart stays empty.", "")
     story.hours(24)
-    story.tell("One day later.", "")
+    story.print_step("One day later.", "")
     print("Nothing was lost, and nothing came back." if story.as_expected else "The cart was wrong.")
     return int(not story.as_expected)
 

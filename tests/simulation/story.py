@@ -33,7 +33,7 @@ class ScriptedSimulation:
         """Run until every node's copies can be read."""
         assert self.simulation.wait_until(lambda: not self.cluster.bootstrap(), 20_000)
 
-    def passes(self, milliseconds: float) -> None:
+    def advance_ms(self, milliseconds: float) -> None:
         self.simulation.advance(milliseconds)
 
     def until_reachable(self, node: int, peer: int) -> None:
@@ -60,7 +60,7 @@ class ScriptedSimulation:
         assert store is not None
         answers: list[GetResult | Failure] = []
         store.get(GetRequest(BUCKET, key, r, 500), answers.append)
-        self.passes(1_000)
+        self.advance_ms(1_000)
         assert len(answers) == 1 and isinstance(answers[0], GetResult), answers
         return answers[0]
 
@@ -71,8 +71,8 @@ class ScriptedSimulation:
         assert len(dots) == 1
         return self.cluster.copies.count(stored_key, dots[0], strict=False)
 
-    def answered(self, answers: list[PutResult | Failure]) -> PutResult | Failure:
-        self.passes(1_500)
+    def wait_for_answer(self, answers: list[PutResult | Failure]) -> PutResult | Failure:
+        self.advance_ms(1_500)
         (answer,) = answers
         return answer
 
@@ -81,7 +81,7 @@ class ScriptedSimulation:
         assert store is not None
         answers: list[Admin | Failure] = []
         store.set_bucket(BUCKET, changes, answers.append)
-        self.passes(1_500)
+        self.advance_ms(1_500)
         assert isinstance(answers[0], Admin)
 
     def replicas(self, key: bytes) -> tuple[int, ...]:
@@ -95,7 +95,7 @@ class ScriptedSimulation:
         for (source, target), link in self.cluster.network.links.items():
             if link.blocked:
                 self.cluster.network.unblock(source, target)
-        self.passes(3_000)
+        self.advance_ms(3_000)
         assert but or self.cluster.whole()
 
     def cut_off(self, node: int) -> None:
@@ -103,4 +103,4 @@ class ScriptedSimulation:
             if other != node:
                 self.cluster.network.block(node, other)
                 self.cluster.network.block(other, node)
-        self.passes(4_000)
+        self.advance_ms(4_000)

@@ -44,20 +44,20 @@ class ScriptedRun(World):
     def __init__(self, node_type):
         super().__init__(random.Random(0), node_type)
         self.lateness = self.overlap = 0
-        self.drops = lambda receiver, message: False
+        self.drops_message = lambda receiver, message: False
         self.ring = Ring(2, (OLD,), upgraded=1)
         self.nodes = [node_type(number, self.ring, self) for number in range(6)]
         self.run_timers(OLD)
 
     def send(self, sender, receiver, message):
-        if not self.drops(receiver, message):
+        if not self.drops_message(receiver, message):
             super().send(sender, receiver, message)
 
     def write(self, leader=0):
         self.nodes[leader].on_request(self.begin(leader, (0, 1), writes=True))
         self.deliver()
 
-    def switch(self):
+    def switch_to_new_group(self):
         self.decide(self.ring._replace(groups=(NEW,), former=(OLD,)))
         self.spread_ring()
 
@@ -75,11 +75,11 @@ def an_undecided_entry_outlives_a_takeover(scene):
     """Node 0 alone has an entry. Node 1 takes over without it and is cut off, and then node 0 takes over again."""
     scene.isolated = {0}
     scene.write()
-    scene.switch()
-    scene.drops = lambda receiver, message: receiver == 2 and isinstance(message, Accept)
+    scene.switch_to_new_group()
+    scene.drops_message = lambda receiver, message: receiver == 2 and isinstance(message, Accept)
     scene.nodes[1].take_over(OLD)
     scene.deliver()
-    scene.isolated, scene.drops = {1}, lambda receiver, message: False
+    scene.isolated, scene.drops_message = {1}, lambda receiver, message: False
     scene.nodes[0].take_over(OLD)
     scene.close()
     assert scene.nodes[2].stored(0).value, "the entry was decided after all"
@@ -87,7 +87,7 @@ def an_undecided_entry_outlives_a_takeover(scene):
 
 def the_new_replicas_lose_power(scene):
     scene.write()
-    scene.switch()
+    scene.switch_to_new_group()
     scene.close()
     for node in NEW.replicas:
         scene.fetch(node, range(6))
@@ -99,7 +99,7 @@ def the_new_replicas_lose_power(scene):
 def a_comparison_outlasts_the_plan(scene):
     """Node 3 reaches no former replica, and compares with node 4 before node 4 has fetched the records."""
     scene.write()
-    scene.switch()
+    scene.switch_to_new_group()
     scene.close()
     scene.fetch(3, [3, 4])
     for node in (4, 5):
@@ -113,7 +113,7 @@ def a_comparison_outlasts_the_plan(scene):
 
 def a_floor_passes_during_a_comparison(scene):
     """Node 3 compares with all peers that it needs, but then misses an entry before it counts its own storage."""
-    scene.switch()
+    scene.switch_to_new_group()
     scene.close()
     scene.fetch(3, [0, 1, 4])
     scene.fetch(4, range(6))
@@ -148,7 +148,7 @@ def play(script, node_type):
     scene.settle()
 
 
-def name_of(bug):
+def bug_name(bug):
     return bug.__name__
 
 
@@ -156,13 +156,13 @@ def test_every_planted_bug_has_a_test():
     assert {*SEEDS, *SCENES} == set(bugs.BUGS)
 
 
-@pytest.mark.parametrize("bug", SEEDS, ids=name_of)
+@pytest.mark.parametrize("bug", SEEDS, ids=bug_name)
 def test_the_model_search_catches_each_planted_bug(bug):
     with pytest.raises(Violation):
         search(SEEDS[bug], bug)
 
 
-@pytest.mark.parametrize("bug", SCENES, ids=name_of)
+@pytest.mark.parametrize("bug", SCENES, ids=bug_name)
 def test_each_scripted_scenario_fails_only_with_its_planted_bug(bug):
     play(SCENES[bug], Node)
     with pytest.raises(Violation):

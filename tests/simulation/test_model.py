@@ -17,7 +17,7 @@ from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import KEEP_LATEST, NO_TOTALS, Operation, explain
 
 
-def _command(text: str) -> tuple[str, ...]:
+def _parse_command(text: str) -> tuple[str, ...]:
     """Parse a command. Its key is `key`, unless the text begins with `twin`."""
     key = "twin" if text.startswith("twin ") else "key"
     name, *more = text.removeprefix("twin ").split()
@@ -32,7 +32,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
         round, span, *region = when.split()
         kinds, changing = conflicts.split(" to "), region == ["changing"]
         began, ended = map(int, span.split("-"))
-        commands = tuple(map(_command, sent.split("; ")))
+        commands = tuple(map(_parse_command, sent.split("; ")))
         operation = Operation(
             commands,
             None if reply == "?" else [NO_TOTALS] if reply == "no totals" else ast.literal_eval(f"[{reply}]"),

@@ -26,10 +26,10 @@ from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.mutant_search import (
     SEEDS_MAX,
     SearchResult,
+    first_expected_violation,
     median_seeds,
     search_ranges,
     search_seeds,
-    seen_by,
 )
 
 pytestmark = pytest.mark.sources
@@ -196,8 +196,8 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
 
 def test_a_planted_bug_counts_as_found_only_by_the_checks_that_it_names() -> None:
     mutant = find_mutant("fsync-is-skipped")
-    assert seen_by(mutant, _outcome("heal", Check.HASH_TREES)) is None
-    found = seen_by(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
+    assert first_expected_violation(mutant, _outcome("heal", Check.HASH_TREES)) is None
+    found = first_expected_violation(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
     assert found is not None and found.check == Check.LOST_WRITE
 
 

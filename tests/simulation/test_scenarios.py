@@ -26,14 +26,14 @@ def test_an_acknowledgement_for_an_earlier_incarnation_of_a_node_is_ignored() ->
     story.cut_off(3)
     story.cluster.machines[2].disk.sync_min_ms = 3_000.0
     story.put(1, b"a", b"first")
-    story.passes(20)
+    story.advance_ms(20)
     story.cluster.kill(1)
-    story.passes(20)
+    story.advance_ms(20)
     story.cluster.start(1)
     story.until_reachable(1, 2)
     answers = story.put(1, b"b", b"second", timeout_ms=10_000)
     while not answers:
-        story.passes(10)
+        story.advance_ms(10)
     assert isinstance(answers[0], PutResult)
     assert story.copies(b"b", b"second") == 2
 
@@ -56,11 +56,11 @@ def test_a_forwarded_write_that_may_have_been_applied_is_not_reported_as_not_don
                     story.until_connected_pair(young, other)
         for number in range(forwards_before):
             story.put(outsider, b"k", b"before %d" % number)
-            story.passes(100)
+            story.advance_ms(100)
         for other in (*replicas[1:], outsider):
             story.cluster.network.links[replicas[0], other].loss = 1.0
         answers = story.put(outsider, b"k", b"value", operation=1, timeout_ms=600, strict=True)
-        story.passes(1_500)
+        story.advance_ms(1_500)
         stored = [sibling.value for sibling in story.cluster.observer.dots[stored_key].values()]
         assert b"value" in stored, "the one replica that can coordinate was asked"
         assert len(answers) == 1
@@ -72,7 +72,7 @@ def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
     story = ScriptedSimulation(nodes=3, durability="os")
     for value in (b"1", b"2", b"3"):
         story.put(1, b"k", value)
-        story.passes(100)
+        story.advance_ms(100)
     story.cut_off(1)
     story.cluster.wipe(1)
     for (source, target), link in story.cluster.network.links.items():
@@ -81,7 +81,7 @@ def test_a_wiped_coordinator_does_not_reuse_its_dots() -> None:
     story.cluster.start(1)
     story.until_connected()
     answers = story.put(1, b"k", b"after the wipe", context=EMPTY_CONTEXT)
-    story.passes(500)
+    story.advance_ms(500)
     assert isinstance(answers[0], PutResult)
     story.until_filled()
     for node in (1, 2, 3):
@@ -93,11 +93,11 @@ def test_both_sides_of_a_partition_are_merged_when_it_heals() -> None:
     """The majority side keeps serving. A write that only the isolated node stored is unknown, and may appear later."""
     story = ScriptedSimulation(nodes=3)
     story.put(2, b"k", b"before")
-    story.passes(100)
+    story.advance_ms(100)
     story.cut_off(1)
     alone = story.put(1, b"k", b"alone")
     together = story.put(2, b"k", b"together")
-    story.passes(2_000)
+    story.advance_ms(2_000)
     assert isinstance(alone[0], Failure) and alone[0].kind == "unavailable"
     assert isinstance(together[0], PutResult)
     for source, target in story.cluster.network.links:
@@ -115,13 +115,13 @@ def test_a_new_disk_serves_no_bucket_before_it_knows_its_properties() -> None:
     story.cut_off(4)
     story.cluster.wipe(4)
     story.cluster.start(4)
-    story.passes(1_000)
+    story.advance_ms(1_000)
     answers = story.put(4, key, b"value", w=1)
-    story.passes(1_500)
+    story.advance_ms(1_500)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unavailable", answers
     story.heal()
     answers = story.put(4, key, b"value", w=1)
-    story.passes(1_000)
+    story.advance_ms(1_000)
     assert isinstance(answers[0], PutResult)
 
 
@@ -133,12 +133,12 @@ def test_a_fallback_keeps_complete_hints_if_its_sync_outlasts_the_put() -> None:
     story.cut_off(4)
     story.cluster.machines[4].disk.sync_min_ms = 2_000.0
     answers = story.put(4, key, b"value", w=1, timeout_ms=500)
-    story.passes(4_000)
+    story.advance_ms(4_000)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
     assert story.cluster.copies.hint_counts() == {4: 3}, "one for each replica"
     story.cluster.machines[4].disk.recover()
     story.heal()
-    story.passes(3_000)
+    story.advance_ms(3_000)
     assert story.cluster.copies.hint_counts() == {}
     assert story.copies(key, b"value") == 3
 
@@ -149,13 +149,13 @@ def test_hints_are_delivered_after_a_restart_of_their_fallback_without_traffic()
     key = story.key_without_replica(4)
     home, coordinator, _ = story.replicas(key)
     story.cut_off(home)
-    assert isinstance(story.answered(story.put(coordinator, key, b"value", w=3)), PutResult)
+    assert isinstance(story.wait_for_answer(story.put(coordinator, key, b"value", w=3)), PutResult)
     (holder,) = story.cluster.copies.hint_counts()
     assert holder not in story.replicas(key)
     story.cluster.kill(holder)
     story.heal(but=holder)
     story.cluster.start(holder)
-    story.passes(5_000)
+    story.advance_ms(5_000)
     assert story.cluster.copies.hint_counts() == {}
     assert story.cluster.stored(home, story.cluster.locate(BUCKET, key)) is not None
 
@@ -165,13 +165,13 @@ def test_with_every_replica_gone_a_put_succeeds_and_its_context_stays_usable() -
     story = ScriptedSimulation(nodes=5, durability="os")
     key = story.key_without_replica(4)
     story.cut_off(4)
-    first = story.answered(story.put(4, key, b"first", w=1))
+    first = story.wait_for_answer(story.put(4, key, b"first", w=1))
     assert isinstance(first, PutResult)
-    second = story.answered(story.put(4, key, b"second", w=1))
+    second = story.wait_for_answer(story.put(4, key, b"second", w=1))
     assert isinstance(second, PutResult) and second.siblings == 1
     assert [sibling.value for sibling in story.get(4, key, r=1).siblings] == [b"second"]
     story.heal()
-    story.passes(3_000)
+    story.advance_ms(3_000)
     for node in story.replicas(key):
         assert [sibling.value for sibling in story.get(node, key, r=3).siblings] == [b"second"]
     assert story.cluster.observer.violations == []
@@ -185,13 +185,13 @@ def test_both_sides_of_a_partition_take_writes_and_keep_both() -> None:
         for b in right:
             story.cluster.network.block(a, b)
             story.cluster.network.block(b, a)
-    story.passes(4_000)
+    story.advance_ms(4_000)
     for side in (left, right):
         for node in side:
             value = b"from %d" % node
-            assert isinstance(story.answered(story.put(node, b"k", value)), PutResult)
+            assert isinstance(story.wait_for_answer(story.put(node, b"k", value)), PutResult)
     story.heal()
-    story.passes(3_000)
+    story.advance_ms(3_000)
     assert story.cluster.copies.hint_counts() == {}
     for node in story.replicas(b"k"):
         values = [sibling.value for sibling in story.get(node, b"k", r=3).siblings]
@@ -212,10 +212,10 @@ def test_a_replica_and_its_fallback_count_as_one_copy() -> None:
     links[slow, coordinator].set_delay(2_500.0, 0.1)
     story.cluster.machines[coordinator].disk.sync_min_ms = 6_000.0
     answers = story.put(coordinator, b"k", b"value", timeout_ms=4_000)
-    story.passes(300)
+    story.advance_ms(300)
     assert story.simulation.wait_until(lambda: story.copies(b"k", b"value") == 1, 2_000), "the hint goes home"
     assert answers == []
-    story.passes(4_500)
+    story.advance_ms(4_500)
     assert isinstance(answers[0], Failure) and answers[0].kind == "unknown"
 
 
@@ -226,7 +226,7 @@ def test_a_listing_fails_within_its_time_limit_if_reads_of_differing_keys_get_no
     links = story.cluster.network.links
     links[1, 2].loss = links[1, 3].loss = 1.0
     story.put(1, b"k", b"only here", w=1)
-    story.passes(250)  # The put first waits for an answer from a peer.
+    story.advance_ms(250)  # The put first waits for an answer from a peer.
     for other in (2, 3):
         links[1, other].loss = 0.0
         links[other, 1].set_delay(400.0, 0.1)
@@ -234,10 +234,10 @@ def test_a_listing_fails_within_its_time_limit_if_reads_of_differing_keys_get_no
     assert store is not None
     answers: list[KeysPage | Failure] = []
     store.keys(KeysRequest(BUCKET, b"", 10, "", 1_000), answers.append)
-    story.passes(300)
+    story.advance_ms(300)
     # The scans' results are already in flight. The replies to the reads will be lost.
     links[2, 1].loss = links[3, 1].loss = 1.0
-    story.passes(750)
+    story.advance_ms(750)
     assert len(answers) == 1 and isinstance(answers[0], Failure) and answers[0].kind == "unavailable"
 
 
@@ -247,17 +247,17 @@ def dots_reused_after_kill_during_put(batches: bool = False) -> list[str]:
     for callbacks in range(1, 10):
         story = ScriptedSimulation(batches=batches, nodes=3, durability="os")
         story.put(1, b"k", b"before")
-        story.passes(100)
+        story.advance_ms(100)
         process = story.cluster.machines[1].process
         assert process is not None
         process.call_before_callback(callbacks, lambda story=story: story.cluster.kill(1))  # type: ignore[misc]
         story.put(1, b"k", b"killed")
-        story.passes(500)
+        story.advance_ms(500)
         if not story.cluster.machines[1].up:
             story.cluster.start(1)
             story.until_connected()
         story.put(1, b"k", b"after")
-        story.passes(100)
+        story.advance_ms(100)
         found += [violation.check for violation in story.cluster.observer.violations]
     return found
 
@@ -295,16 +295,16 @@ def test_a_node_may_leave_with_a_delivered_hint_that_its_failed_disk_cannot_remo
     cluster, key = story.cluster, story.key_without_replica(4)
     home, leaver = story.replicas(key)[0], cluster.machines[4]
     cluster.kill(home)
-    story.passes(3_000)
-    assert isinstance(story.answered(story.put(story.replicas(key)[1], key, b"v")), PutResult)
+    story.advance_ms(3_000)
+    assert isinstance(story.wait_for_answer(story.put(story.replicas(key)[1], key, b"v")), PutResult)
     cluster.network.block(4, home)  # So the hint stays until the node has left.
     cluster.start(home)
-    story.passes(5_000)
+    story.advance_ms(5_000)
     node, leave, planned = cluster.machines[1].node, MembershipChange("leave", "n4"), []
     node.plan(leave, planned.append)
     node.commit(leave, planned[0].document["id"], lambda reply: None)
     while leaver.node.view.is_member and cluster.loop.now_us < 120_000_000:
-        story.passes(1)
+        story.advance_ms(1)
     assert not leaver.node.view.is_member
     leaver.disk.fail_with(StorageError("EIO"), ["write"])
     assert story.simulation.wait_until(lambda: leaver.is_removed, 60_000)

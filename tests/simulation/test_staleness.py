@@ -45,10 +45,10 @@ class SlowLinkSimulation(ScriptedSimulation):
             self.begin_put(b"measured %d" % number, 1)
             if number % 3 == 0:
                 self.store(1).get(GetRequest(BUCKET, b"measured %d" % number, 3), lambda result: None)
-            self.passes(SPACING_MS)
+            self.advance_ms(SPACING_MS)
         answers: list[Admin | Failure] = []
         self.store(1).staleness(BUCKET, answers.append)
-        self.passes(5_000)
+        self.advance_ms(5_000)
         (answer,) = answers
         assert isinstance(answer, Admin) and answer.document["ready"], answer
         self.told = answer.document
@@ -84,8 +84,8 @@ class SlowLinkSimulation(ScriptedSimulation):
             key = b"observed %d %d %g %d" % (r, w, after_ms, number)
             reader = 2 + number % 2
             self.begin_put(key, w, lambda k=key, n=reader: loop.after_ms(after_ms, lambda: read(k, n)))
-            self.passes(SPACING_MS)
-        self.passes(1_000)
+            self.advance_ms(SPACING_MS)
+        self.advance_ms(1_000)
         assert len(seen) == OBSERVED
         return sum(seen) / OBSERVED
 
@@ -147,7 +147,7 @@ def test_predicted_request_latencies_match_the_measured_ones(alike: SlowLinkSimu
     for number in range(OBSERVED):
         began_us = loop.now_us
         alike.begin_put(b"waits %d %d" % (w, number), w, lambda b=began_us: waits.append((loop.now_us - b) / 1000))
-        alike.passes(SPACING_MS)
+        alike.advance_ms(SPACING_MS)
     told, waits = alike.elements[1, w]["write_wait_ms"], sorted(waits)
     assert told["p50"] == pytest.approx(waits[OBSERVED // 2], rel=0.2)
     assert told["p99"] == pytest.approx(waits[OBSERVED * 99 // 100], rel=0.4)

@@ -47,6 +47,8 @@ pytestmark = [
 
 
 class Checkout:
+    """A small source tree with the real compile tools and a fake compiler."""
+
     def __init__(self, path: Path) -> None:
         self.path = path
         self.package = Package(path / "src")

@@ -132,7 +132,7 @@ def test_a_failed_search_explains_which_value_the_register_held() -> None:
 
 
 def worst_case_history(writers: int) -> list[Operation]:
-    """Writes that all overlap, and a read of a value that none of them wrote last. Every order has to be tried."""
+    """Return overlapping writes and a read of a value that none of them wrote last, which forces a full search."""
     together = [write(number, 0, 1_000) for number in range(1, writers + 1)]
     return [*together, read(1, 2_000, 2_001), read(2, 2_002, 2_003)]
 

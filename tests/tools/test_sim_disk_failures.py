@@ -45,7 +45,7 @@ class DiskAndEngine:
         self.loop = VirtualLoop()
         self.disk = Disk(self.loop, Streams(0).stream("disk"))
         self.process = Process(self.loop)
-        self.mine: SimEngine = self.disk.open(self.process)
+        self.simulated: SimEngine = self.disk.open(self.process)
         self.other = UnreliableEngine(Process(self.loop))
         self.both_do(("write", b"first", b"1"))
 
@@ -53,9 +53,9 @@ class DiskAndEngine:
         verb, *what = step
         if verb in ("write", "remove"):
             key, value = what if verb == "write" else (what[0], None)
-            assert self.written(self.mine, key, value) == self.written(self.other, key, value)
+            assert self.written(self.simulated, key, value) == self.written(self.other, key, value)
         elif verb == "sync":
-            assert self.synced(self.mine) == self.synced(self.other)
+            assert self.try_sync(self.simulated) == self.try_sync(self.other)
         elif verb == "fail":
             error = StorageError("EIO")
             operations, stored = what
@@ -75,7 +75,7 @@ class DiskAndEngine:
             return False
         return True
 
-    def synced(self, engine: Engine) -> bool:
+    def try_sync(self, engine: Engine) -> bool:
         answers: list[StorageError | None] = []
         engine.sync(answers.append)
         self.loop.run_until(self.loop.now_us + 1_000_000)
@@ -84,17 +84,17 @@ class DiskAndEngine:
 
     def end(self, closed: bool) -> None:
         if closed:
-            self.mine.close()
+            self.simulated.close()
             self.other.close()
         self.process.kill()
         self.process = Process(self.loop)
-        self.mine = self.disk.open(self.process)
+        self.simulated = self.disk.open(self.process)
         self.other = self.other.restart() if closed else self.other.crash(lose_unsynced=False)
 
     def check(self) -> None:
-        mine, other = self.mine.report, self.other.report
+        mine, other = self.simulated.report, self.other.report
         assert (mine.clean, mine.may_have_lost_writes) == (other.clean, other.may_have_lost_writes)
-        assert self.found(self.mine) == self.found(self.other)
+        assert self.found(self.simulated) == self.found(self.other)
 
     def found(self, engine: Engine) -> list[tuple[bytes, bytes]] | None:
         try:
@@ -116,12 +116,12 @@ def test_an_engine_that_has_failed_stays_broken_on_a_healthy_disk() -> None:
     pair = DiskAndEngine()
     pair.disk.fail_with(StorageError("ENOSPC"), WRITES)
     with pytest.raises(StorageError):
-        pair.mine.write([(Space.DATA, b"k", b"v")])
+        pair.simulated.write([(Space.DATA, b"k", b"v")])
     pair.disk.repair()
     with pytest.raises(StorageError):
-        pair.mine.write([(Space.DATA, b"k", b"v")])
-    assert not pair.synced(pair.mine)
-    assert pair.mine.get(Space.DATA, b"first") == b"1", "it still reads"
+        pair.simulated.write([(Space.DATA, b"k", b"v")])
+    assert not pair.try_sync(pair.simulated)
+    assert pair.simulated.get(Space.DATA, b"first") == b"1", "it still reads"
 
 
 class QuietSimulation:

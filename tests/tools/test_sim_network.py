@@ -28,14 +28,14 @@ class Listener:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
-        self.heard: list[int] = []
+        self.received_ids: list[int] = []
         self.ages_ms: list[float] = []
         self.times_us: list[int] = []
         self.links: list[str] = []
 
     def on_message(self, member: int, message: PeerMessage, age_ms: float) -> None:
         assert isinstance(message, StatusRequest)
-        self.heard.append(message.id)
+        self.received_ids.append(message.id)
         self.ages_ms.append(age_ms)
         self.times_us.append(self._loop.now_us)
 
@@ -100,7 +100,7 @@ class NetworkFixture:
     def send(self, source: int, target: int, number: int) -> bool:
         return self.transports[source].send(target, StatusRequest(number, 1_000))
 
-    def linked(self) -> tuple[bool, bool]:
+    def connection_states(self) -> tuple[bool, bool]:
         return self.transports[1].connected(2), self.transports[2].connected(1)
 
 
@@ -116,7 +116,7 @@ def test_messages_of_one_turn_arrive_in_one_frame_and_in_order() -> None:
     for number in range(5):
         assert lab.send(1, 2, number)
     lab.run(100)
-    assert lab.listeners[2].heard == [0, 1, 2, 3, 4]
+    assert lab.listeners[2].received_ids == [0, 1, 2, 3, 4]
     assert lab.network.frames_delivered == 1
 
 
@@ -130,7 +130,7 @@ def test_a_node_records_by_its_own_clock_when_it_last_heard_from_a_peer() -> Non
     assert lab.transports[2].heard_ms(1) == pytest.approx(lab.clocks[2].monotonic_ms() - age_ms, abs=1)
     lab.network.reset(1, 2)
     lab.run(5)
-    assert lab.linked() == (False, False)
+    assert lab.connection_states() == (False, False)
     assert lab.transports[2].heard_ms(1) == -inf
 
 
@@ -144,7 +144,7 @@ def test_frames_keep_their_order_unless_the_link_reorders() -> None:
             lab.send(1, 2, number)
             lab.run(1)
         lab.run(1_000)
-        return lab.listeners[2].heard
+        return lab.listeners[2].received_ids
 
     assert order(0.0) == list(range(50))
     shuffled = order(0.5)
@@ -161,10 +161,10 @@ def test_a_lossy_link_drops_frames_and_a_duplicating_link_repeats_them() -> None
         lab.send(2, 1, number)
         lab.run(1)
     lab.run(100)
-    assert 20 < len(lab.listeners[2].heard) < 80
-    assert len(lab.listeners[1].heard) > 120
-    assert sorted(set(lab.listeners[1].heard)) == list(range(100))
-    assert lab.linked() == (True, True), "loss is worse than TCP: the connection stays"
+    assert 20 < len(lab.listeners[2].received_ids) < 80
+    assert len(lab.listeners[1].received_ids) > 120
+    assert sorted(set(lab.listeners[1].received_ids)) == list(range(100))
+    assert lab.connection_states() == (True, True), "loss is worse than TCP: the connection stays"
 
 
 def test_nothing_is_sent_without_a_connection() -> None:
@@ -184,7 +184,7 @@ def test_a_killed_process_resets_its_peers_and_its_next_incarnation_gets_new_con
     lab.run(2_000)
     assert lab.listeners[1].links == ["+2", "-2", "+2"]
     assert heir.links == ["+1"]
-    assert heir.heard == [], "a frame to the former incarnation does not reach the next one"
+    assert heir.received_ids == [], "a frame to the former incarnation does not reach the next one"
 
 
 def test_a_lost_machine_is_noticed_after_silence() -> None:
@@ -203,12 +203,12 @@ def test_a_short_network_block_delays_frames_and_increases_their_age() -> None:
     lab.network.block(1, 2)
     lab.send(1, 2, 1)
     lab.run(500)
-    assert lab.listeners[2].heard == [0]
+    assert lab.listeners[2].received_ids == [0]
     lab.network.unblock(1, 2)
     lab.run(10)
-    assert lab.listeners[2].heard == [0, 1]
+    assert lab.listeners[2].received_ids == [0, 1]
     assert 495 < lab.listeners[2].ages_ms[1] < 515
-    assert lab.linked() == (True, True)
+    assert lab.connection_states() == (True, True)
 
 
 def test_a_long_one_way_block_closes_the_connection_on_both_sides() -> None:
@@ -216,13 +216,13 @@ def test_a_long_one_way_block_closes_the_connection_on_both_sides() -> None:
     lab.network.block(1, 2)
     lab.send(1, 2, 1)
     lab.run(SILENCE_MS + 50)
-    assert lab.linked() == (False, False)
+    assert lab.connection_states() == (False, False)
     lab.run(5_000)
-    assert lab.linked() == (False, False), "no handshake passes a link that is open in one direction only"
+    assert lab.connection_states() == (False, False), "no handshake passes a link that is open in one direction only"
     lab.network.unblock(1, 2)
     lab.run(2_000)
-    assert lab.linked() == (True, True)
-    assert lab.listeners[2].heard == [], "what was held for the old connection is lost with it"
+    assert lab.connection_states() == (True, True)
+    assert lab.listeners[2].received_ids == [], "what was held for the old connection is lost with it"
 
 
 def test_a_partition_is_noticed_by_each_side_and_heals() -> None:
@@ -230,12 +230,12 @@ def test_a_partition_is_noticed_by_each_side_and_heals() -> None:
     for source, target in ((1, 2), (2, 1)):
         lab.network.block(source, target)
     lab.run(2 * SILENCE_MS)
-    assert lab.linked() == (False, False)
+    assert lab.connection_states() == (False, False)
     assert lab.transports[1].connected(3) and lab.transports[2].connected(3)
     for source, target in ((1, 2), (2, 1)):
         lab.network.unblock(source, target)
     lab.run(2_000)
-    assert lab.linked() == (True, True)
+    assert lab.connection_states() == (True, True)
 
 
 def test_a_connection_reset_disconnects_both_sides_and_they_dial_again() -> None:
@@ -255,7 +255,7 @@ def test_a_process_that_pauses_too_long_is_disconnected(pause_ms: int, links: li
     lab.network.process_paused(2, until_us)
     lab.run(pause_ms + 2_000)
     assert lab.listeners[1].links == links
-    assert lab.linked() == (True, True)
+    assert lab.connection_states() == (True, True)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -310,7 +310,7 @@ def test_a_removed_member_loses_its_connection_and_gets_the_reason() -> None:
     lab = NetworkFixture(nodes=3)
     with_members(lab, 1, (1, 3), removed=2)
     lab.run(2_000)
-    assert lab.linked() == (False, False) and lab.transports[2].connected(3)
+    assert lab.connection_states() == (False, False) and lab.transports[2].connected(3)
     assert lab.listeners[2].links[-1] == "removed"
 
 
@@ -318,10 +318,10 @@ def test_a_departing_member_keeps_its_connection_and_may_reconnect() -> None:
     lab = NetworkFixture(nodes=3)
     with_members(lab, 1, (1, 3), removed=2, lingers=True)
     lab.run(2_000)
-    assert lab.linked() == (True, True)
+    assert lab.connection_states() == (True, True)
     lab.network.reset(1, 2)
     lab.run(2_000)
-    assert lab.linked() == (True, True)
+    assert lab.connection_states() == (True, True)
     with_members(lab, 1, (1, 3), removed=2)
     lab.run(2_000)
-    assert lab.linked() == (False, False) and lab.listeners[2].links[-1] == "removed"
+    assert lab.connection_states() == (False, False) and lab.listeners[2].links[-1] == "removed"

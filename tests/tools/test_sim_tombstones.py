@@ -40,7 +40,7 @@ class ThreeReplicas:
         )
 
     def remove(self, member: int, record: Record = DELETED, left: Record | None = None) -> list[str]:
-        self.tombstones.shrunk(member, KEY, record, left)
+        self.tombstones.check_shrunk_record(member, KEY, record, left)
         if left is None:
             self.known[member] = {}
         return [violation.check for violation in self.tombstones.violations]

@@ -32,15 +32,15 @@ class NoScheduler:
 class FragileEngine(MemoryEngine):
     """An engine whose next write can fail, or be killed just before or after it is stored."""
 
-    trouble = ""
+    next_failure = ""
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
-        if self.trouble == "refuse":
+        if self.next_failure == "refuse":
             raise StorageError("no space left")
-        if self.trouble == "die before":
+        if self.next_failure == "die before":
             raise Killed
         super().write(batch)
-        if self.trouble == "die after":
+        if self.next_failure == "die after":
             raise Killed
 
 
@@ -79,10 +79,10 @@ def test_the_next_incarnation_records_whether_the_last_batch_was_stored(
 ) -> None:
     recording = RecordingEngine(engine, tmp_path, NAME)
     recording.write([put(b"a")])
-    engine.trouble = trouble
+    engine.next_failure = trouble
     with pytest.raises((Killed, StorageError)):
         recording.write([put(b"b"), put(b"c")])
-    engine.trouble = ""
+    engine.next_failure = ""
     assert not read_incarnation(tmp_path, NAME, 1).finished
     RecordingEngine(engine, tmp_path, NAME)
     assert read_incarnation(tmp_path, NAME, 2).verdict == (1, stored)

@@ -51,7 +51,7 @@ class CheckedBench(Bench):
         self._written: dict[bytes, int] = {}
         """For each key, the highest sequence number that any put has carried, acknowledged or not."""
         self._acknowledged: dict[bytes, int] = {}
-        self._contexts: dict[bytes, str | None] = {}
+        self._contexts_by_key: dict[bytes, str | None] = {}
         self._busy: set[bytes] = set()
 
     async def verify(self) -> Verdict:
@@ -74,13 +74,14 @@ class CheckedBench(Bench):
         return verdict
 
     async def _put_any(self) -> None:
+        """Put one of this process's keys, preferring one that has no put in flight."""
         key = self._next_key()
         while key in self._busy and len(self._busy) < len(self._own_keys):
             key = self._next_key()
         await self._put(key)
 
     async def _put(self, key: bytes) -> None:
-        contexts = self._contexts
+        contexts = self._contexts_by_key
         self._busy.add(key)
         try:
             if key not in contexts:

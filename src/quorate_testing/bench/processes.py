@@ -28,6 +28,7 @@ from quorate_testing.bench.recorded import PhaseRecorder
 from quorate_testing.bench.ycsb import NOT_APPLICABLE, NotApplicable, YcsbBench
 
 LOAD: Final = "load"
+"""Name of the phase that writes every key once."""
 CHECK: Final = "check"
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 Result = PhaseRecorder | Verdict | NotApplicable
@@ -107,6 +108,7 @@ class _LoadProcess:
         theirs.close()
 
     def begin(self, phase: str) -> None:
+        """Ask the process to run `phase`."""
         with suppress(ProcessLost):  # `result` raises the error that ended the process.
             send(self.pipe, phase)
 

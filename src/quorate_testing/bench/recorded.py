@@ -55,6 +55,7 @@ class PhaseRecorder:
         self._tallies[int(due_s / self._window_s), kind].latencies_us[latency_us] += 1
 
     def failed(self, due_s: float, kind: str, error: str) -> None:
+        """Record an operation that was due `due_s` after the start of the phase, and failed with `error`."""
         self._tallies[int(due_s / self._window_s), kind].errors[error] += 1
 
     def add(self, other: PhaseRecorder) -> None:
@@ -112,7 +113,7 @@ class PhaseRecorder:
         return places
 
 
-def _sum(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any]]:
+def _sum_tallies(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any]]:
     """The latencies of the operations that succeeded, and the counts of those that failed."""
     latencies, errors, failed_gets = Counter[int](), Counter[str](), 0
     for (_, kind), tally in tallies:
@@ -124,12 +125,12 @@ def _sum(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any]]:
 
 
 def _histogram(tallies: Iterable[_Entry]) -> dict[str, Any]:
-    latencies, failures = _sum(tallies)
+    latencies, failures = _sum_tallies(tallies)
     return {"histogram": histograms.encode(latencies), **failures}
 
 
 def _figures(tallies: Iterable[_Entry], seconds: float) -> dict[str, Any]:
-    latencies, failures = _sum(tallies)
+    latencies, failures = _sum_tallies(tallies)
     count, failed = latencies.total(), failures["failed_puts"] + failures["failed_gets"]
     p50_ms, p99_ms, p999_ms = percentiles_ms(latencies, (50, 99, 99.9))
     return {

@@ -45,26 +45,36 @@ class Figures(msgspec.Struct):
 
 
 class Report(Figures, kw_only=True):
+    """The statistics of one phase, in total and for each kind of operation."""
+
     phase: str
     operations: dict[str, Figures]
 
 
 class Window(msgspec.Struct):
+    """The throughput in one time window of a phase."""
+
     at_s: float
     ops_per_s: int
 
 
 class Histogram(msgspec.Struct):
+    """A latency histogram, encoded as text."""
+
     histogram: str
 
 
 class Measurements(msgspec.Struct):
+    """The raw measurements of a phase: its duration, and a latency histogram for each kind of operation."""
+
     seconds: float
     window_s: float
     kinds: dict[str, Histogram]
 
 
 class Phase(msgspec.Struct):
+    """The results of one phase of a run."""
+
     report: Report
     windows: list[Window]
     recorded: Measurements
@@ -75,6 +85,8 @@ class Phase(msgspec.Struct):
 
 
 class Results(msgspec.Struct):
+    """The contents of a result file."""
+
     quorate: str
     host: dict[str, Any]
     options: dict[str, Any]

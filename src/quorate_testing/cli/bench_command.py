@@ -27,6 +27,7 @@ from quorate_testing.cli.bench_results import compare_command, plot_command
 
 PLAIN = ("put", "get", "mixed")
 YCSB = tuple(sorted(ycsb.WORKLOADS | ycsb.NOT_APPLICABLE))
+"""The names of all YCSB workloads."""
 PLAIN_OPTIONS = ("check", "reads", "distribution")
 YCSB_OPTIONS = ("phases", "fields", "field_bytes", "conflicts")
 YCSB_BUCKET = "ycsb"
@@ -241,10 +242,10 @@ class _Printer:
             elif self._file:
                 self._file.not_applicable += lines
         for line in lines:
-            click.echo(json.dumps(line) if self._as_json else _text(line))
+            click.echo(json.dumps(line) if self._as_json else _format_result(line))
 
 
-def _text(line: dict[str, Any]) -> str:
+def _format_result(line: dict[str, Any]) -> str:
     if line["phase"] == CHECK:
         return f"{line['keys']} keys read: {line['lost']} lost an acknowledged put, {line['unread']} not readable"
     if "reason" in line:

@@ -33,7 +33,7 @@ def compare_command(first: Path, second: Path, as_json: bool) -> None:
         click.echo("\n".join(map(json.dumps, [unlike, *rows])))
         return
     for name, (ours, theirs) in unlike["different"].items():
-        click.secho(f"not the same: {name} {_text(ours)} and {_text(theirs)}", fg="yellow")
+        click.secho(f"not the same: {name} {_format_value(ours)} and {_format_value(theirs)}", fg="yellow")
     for names, path in ((unlike["only_first"], first), (unlike["only_second"], second)):
         if names:
             click.echo(f"only in {path.name}: {', '.join(names)}")
@@ -75,5 +75,5 @@ def _show_ratios(rows: list[dict[str, Any]], first: str, second: str) -> None:
     show_table(("phase", "operation", "figure", first, second, "ratio"), table)
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     return ",".join(map(str, value)) if isinstance(value, list) else str(value)

@@ -26,7 +26,7 @@ from quorate_testing.fuzz.http_port import HttpPort
 from quorate_testing.fuzz.lua_boundary import LuaBoundary
 from quorate_testing.fuzz.resp_port import RespPort
 
-ALL: Final = "all"
+ALL_FUZZERS: Final = "all"
 PORTS: Final[dict[str, Callable[[int, Findings], Any]]] = {
     "peer": HostilePeer,
     "login": lambda seed, faults: RespPort(seed, faults, authenticated=False),
@@ -73,7 +73,7 @@ def fuzz(port: str, messages: int, seed: int) -> Report:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the fuzzers named on the command line. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m quorate_testing.fuzz", description="Fuzz the ports of a node.")
-    parser.add_argument("port", choices=[*PORTS, ALL], help="which port; login: the client port before login")
+    parser.add_argument("port", choices=[*PORTS, ALL_FUZZERS], help="which port; login: the client port before login")
     parser.add_argument("--messages", type=int, default=MESSAGES_DEFAULT, help="how many (default: %(default)s)")
     parser.add_argument("--seed", type=int, help="repeat a run; drawn at random if left out")
     options = parser.parse_args(arguments)
@@ -82,8 +82,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True, markup=False)
     found = 0
-    for port in PORTS if options.port == ALL else [options.port]:
-        share = COSTS.get(port, 1) if options.port == ALL else 1
+    for port in PORTS if options.port == ALL_FUZZERS else [options.port]:
+        share = COSTS.get(port, 1) if options.port == ALL_FUZZERS else 1
         report = fuzz(port, max(1, options.messages // share), seed)
         found += len(report.faults)
         out.print(

@@ -39,6 +39,7 @@ CALL_LIMIT_MS: Final = 20_000
 HINTS_LIMIT_MS: Final = 60_000
 STEP_MS: Final = 50.0
 HINTED_KEYS: Final = 12
+"""Number of keys that a check writes to produce hints."""
 
 
 class Machine:
@@ -46,10 +47,10 @@ class Machine:
 
     def __init__(self, number: int, loop: VirtualLoop, streams: Streams) -> None:
         self.own = make_member(number)
+        """The member that this machine runs."""
         self.disk = Disk(loop, streams.stream("disk", number))
         self.clock = MachineClock(loop, 1.0, 0.0, 1e6 * number)
-        self.newborn = False
-        self.starts = 0
+        self.start_count = 0
         self.process: Process | None = None
         self.node: Node | None = None
 
@@ -59,33 +60,35 @@ class FuzzCluster:
 
     def __init__(self, seed: int, faults: Findings, size: int = 4) -> None:
         self.faults = faults
+        """The fuzzer's findings so far."""
         self.streams = Streams(seed)
         self.loop = VirtualLoop()
         self.network = Network(self.loop, self.streams, Trace(), [])
         members = [make_member(number) for number in range(1, size + 1)]
         ring = staged(create_ring(CLUSTER_ID, members, PARTITIONS, copies_for(size)))
         self.founding = to_value(ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0)
+        """The cluster's first ring."""
         self.machines = {number: Machine(number, self.loop, self.streams) for number in range(1, size + 1)}
         for number in self.machines:
             self.network.add(number)
         for number in self.machines:
             self.start(number)
-        self._keys = 0
+        self._keys_written = 0
 
     def start(self, number: int) -> None:
         """Start a node's process on its existing disk."""
         machine = self.machines[number]
-        machine.starts += 1
+        machine.start_count += 1
         process = machine.process = Process(self.loop)
         engine = machine.disk.open(process)
         transport = self.network.transport(number, process, machine.clock)
 
         def boot() -> None:
-            rng = self.streams.stream("node", number, machine.starts)
+            rng = self.streams.stream("node", number, machine.start_count)
             options = NodeOptions(anti_entropy_interval_ms=2_000, sweep_interval_ms=60_000, scrub_interval_ms=60_000)
             ports = Ports(number, engine, transport, machine.clock, process, rng, options)
             node = machine.node = Node(
-                ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.starts == 1
+                ports, founding=self.founding, own=machine.own, newborn=False, new_cluster=machine.start_count == 1
             )
             ActivityReports(node.coordinator, CommandLog(), lambda _: NodeHistory([], [], None))
             CommandRelay(node.coordinator, lambda _, reply: reply(b""))
@@ -179,8 +182,8 @@ class FuzzCluster:
 
     def _write(self, number: int) -> bytes:
         """Put a new key through this node, and return the key."""
-        self._keys += 1
-        key = b"checked-%d" % self._keys
+        self._keys_written += 1
+        key = b"checked-%d" % self._keys_written
         found = self._retry_request(lambda reply: self.node(number).put(PutRequest(b"b", key, key), reply))
         if not isinstance(found, PutResult):
             self.faults.add(f"a put fails: {_describe_result(found)}")

@@ -25,6 +25,7 @@ ITERATION_MS: Final = 1_500
 GROWTH_MIB: Final = 768
 REPLY_MS_MAX: Final = 60_000
 KEYS: Final = 25
+"""Number of distinct keys that the requests use."""
 LARGE_COUNTS: Final = (5_000, 20_000, 40_000, 130_000, 500_000)
 BODY_BYTES_MAX: Final = 16 << 20
 
@@ -78,6 +79,7 @@ CREATE: Final = (
     b'{"TableName":"things","BillingMode":"PAY_PER_REQUEST","KeySchema":[{"AttributeName":"id","KeyType":"HASH"}],'
     b'"AttributeDefinitions":[{"AttributeName":"id","AttributeType":"S"}]}'
 )
+"""The body of the CreateTable request."""
 
 
 class DynamoDbBodies:

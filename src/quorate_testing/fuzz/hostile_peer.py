@@ -101,7 +101,7 @@ class HostilePeer:
         plain = _plain(_encode(message))
         self._seen.append(plain)
         if message.replies:
-            self._meant.asked.setdefault(source, deque(maxlen=16)).append(plain[1])
+            self._meant.request_ids_by_member.setdefault(source, deque(maxlen=16)).append(plain[1])
 
     def _send_client_request(self) -> None:
         """Send a client request, so that the fuzzer's messages meet requests in progress."""

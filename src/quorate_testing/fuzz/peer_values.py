@@ -35,7 +35,7 @@ class PeerValues:
         self.world = world
         self.rng = rng
         self.victim = self.source = 1
-        self.asked: dict[int, deque[int]] = {}
+        self.request_ids_by_member: dict[int, deque[int]] = {}
         """The ids of the latest requests that each member has sent."""
 
     def named(self, name: str) -> Any:
@@ -44,7 +44,7 @@ class PeerValues:
         return NO_VALUE if make is None else make()
 
     def of_id(self) -> int:
-        asked = self.asked.get(self.victim)
+        asked = self.request_ids_by_member.get(self.victim)
         return self.rng.choice(asked) if asked and self.rng.chance(0.8) else self.rng.below(1 << 50)
 
     def of_remaining_ms(self) -> int:

@@ -100,6 +100,7 @@ def run(seed: int, options: SimOptions | None = None, transcript: Callable[[str]
 def simulation_of(
     seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None
 ) -> Simulation | MixedSimulation | TransactionSimulation | BucketSimulation | TableSimulation:
+    """Create the simulation for the workload that `options` name."""
     if options.workload == "tables":
         return TableSimulation(seed, options, transcript)
     if options.workload == "buckets":
@@ -138,6 +139,7 @@ class Simulation:
         self.changes = MembershipChanges(self.cluster, self.faults, streams)
         self.tuning = BucketChanges(self.cluster, self.faults, streams, choices.register_clients > 0)
         self.changing = MEMBERSHIP in self.faults.enabled
+        """True if the run may have membership changes."""
         self.planning = self.changing or PROPERTIES in self.faults.enabled
         """True if the run may have plans."""
         self.judge = RunChecker(self.cluster, self.workload, self.changes, self.observer, choices, self.changing)
@@ -277,7 +279,7 @@ class Simulation:
             self._report_violation("heal", "the cluster did not start")
             return
         self._set_buckets()
-        self._load()
+        self._run_load()
         if not self.wait_until(self.changes.is_settled, PLAN_LIMIT_MS, REPAIR_STEP_MS):
             self._report_violation("plan", f"a plan did not finish: {self._transfers()}")
             return
@@ -296,9 +298,11 @@ class Simulation:
             self._report_violation(Check.CONVERGENCE, f"replicas did not converge: {self.judge.differing_keys()}")
         if not self.wait_until(self._all_replicas_vote, VOTES_LIMIT_MS, REPAIR_STEP_MS):
             self._report_violation("heal", "some replicas of conflicts=none keys did not resume voting")
-        if self.planning and not self.wait_until(lambda: not self.judge.strays(), CLEAR_LIMIT_MS, REPAIR_STEP_MS):
+        if self.planning and not self.wait_until(
+            lambda: not self.judge.stray_records(), CLEAR_LIMIT_MS, REPAIR_STEP_MS
+        ):
             self._report_violation(
-                Check.CONVERGENCE, f"former replicas did not delete their copies: {self.judge.strays()[:5]}"
+                Check.CONVERGENCE, f"former replicas did not delete their copies: {self.judge.stray_records()[:5]}"
             )
         if self.choices.next_day:
             self._let_grace_elapse()
@@ -308,7 +312,7 @@ class Simulation:
             self._report_violation(Check.HASH_TREES, "not all hash trees are ready although the cluster is healthy")
         self.judge.judge()
 
-    def _load(self) -> None:
+    def _run_load(self) -> None:
         """Run clients, operators and faults. In some seeds, the clients then continue alone for a while."""
         self.workload.start()
         self.faults.start()

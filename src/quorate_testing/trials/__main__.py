@@ -26,7 +26,7 @@ from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.trials.run import CYCLES_DEFAULT, CYCLES_MAX, TRIALS, OnProgress, Options, Report, run_trial
 from quorate_testing.trials.workload import CLIENTS_DEFAULT
 
-ALL = "all"
+ALL_TRIALS = "all"
 CLIENTS_MAX = 200
 VIOLATIONS_SHOWN = 10
 
@@ -37,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True)
     reports = []
-    for trial in TRIALS if options.trial == ALL else [options.trial]:
+    for trial in TRIALS if options.trial == ALL_TRIALS else [options.trial]:
         with _progress(trial, options.cycles) as say:
             wanted = Options(trial, seed, options.cycles, options.clients)
             report = asyncio.run(run_trial(wanted, say))
@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.json is not None:
         documents = [report_as_json(report) for report in reports]
         options.json.parent.mkdir(parents=True, exist_ok=True)
-        options.json.write_text(json.dumps(documents if options.trial == ALL else documents[0], indent=1) + "\n")
+        options.json.write_text(json.dumps(documents if options.trial == ALL_TRIALS else documents[0], indent=1) + "\n")
     return 0 if all(report.ok for report in reports) else 1
 
 
@@ -63,7 +63,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         description="Break a cluster of five real processes under load, and check the replies to its clients.",
         epilog="example: python -m quorate_testing.trials kill --cycles 200 --json kill.json",
     )
-    parser.add_argument("trial", choices=[*TRIALS, ALL])
+    parser.add_argument("trial", choices=[*TRIALS, ALL_TRIALS])
     parser.add_argument("--seed", type=int, help="repeats the choices of an earlier trial")
     parser.add_argument(
         "--cycles", type=int, default=CYCLES_DEFAULT, help=f"faults, one after the other [{CYCLES_DEFAULT}]"

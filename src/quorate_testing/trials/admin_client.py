@@ -27,19 +27,19 @@ async def ask(address: str, password: str, *arguments: str, timeout_s: float = 1
     """
     try:
         async with asyncio.timeout(timeout_s):
-            return await _ask(address, password, arguments)
+            return await _connect_and_ask(address, password, arguments)
     except (OSError, TimeoutError, hiredis.ProtocolError) as error:
         reason = str(error) or f"no answer within {timeout_s:g} s"
         raise Unavailable(f"{arguments[0]} at {address}: {reason}") from None
 
 
-async def _ask(address: str, password: str, arguments: tuple[str, ...]) -> Any:
+async def _connect_and_ask(address: str, password: str, arguments: tuple[str, ...]) -> Any:
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     try:
         if password:
-            await _command(reader, writer, "AUTH", password)
-        reply = await _command(reader, writer, *arguments)
+            await _send_command(reader, writer, "AUTH", password)
+        reply = await _send_command(reader, writer, *arguments)
         return None if reply == b"OK" else json.loads(reply)
     finally:
         writer.close()
@@ -47,7 +47,7 @@ async def _ask(address: str, password: str, arguments: tuple[str, ...]) -> Any:
             await writer.wait_closed()
 
 
-async def _command(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *arguments: str) -> Any:
+async def _send_command(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *arguments: str) -> Any:
     writer.write(encode(*(argument.encode() for argument in arguments)))
     parser = hiredis.Reader()
     reply = parser.gets()

@@ -38,6 +38,7 @@ NODE_COMMAND: Final = (sys.executable, "-m", "quorate_testing.trials.node")
 BASE_PORTS: Final = range(10_200, 31_000, 300)
 """Possible base ports. All lie below the range that the kernel uses for outgoing connections."""
 WAIT_S: Final = 60.0
+"""Time limit for a node to reach an expected state, or to exit."""
 LOG_SHOWN_BYTES: Final = 1_500
 
 
@@ -93,17 +94,17 @@ class RealNode:
             )
         finally:
             os.close(log)
-        self._reader = asyncio.create_task(self._read(self._process))
+        self._reader = asyncio.create_task(self._read_output(self._process))
 
     async def wait_ready(self) -> None:
-        await self._wait(lambda: self.ready, "is ready")
+        await self._wait_until(lambda: self.ready, "is ready")
 
     async def wait_connected(self, names: frozenset[str]) -> None:
         """Wait until the node serves and is connected to these peers."""
-        await self._wait(lambda: names <= self.connected, f"is connected with {', '.join(sorted(names))}")
+        await self._wait_until(lambda: names <= self.connected, f"is connected with {', '.join(sorted(names))}")
 
     async def wait_clock(self, offset_ms: int) -> None:
-        await self._wait(lambda: self.clock_offset_ms == offset_ms, f"uses a clock that is {offset_ms} ms off")
+        await self._wait_until(lambda: self.clock_offset_ms == offset_ms, f"uses a clock that is {offset_ms} ms off")
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited."""
@@ -158,7 +159,7 @@ class RealNode:
             raise TrialError(f"{self.name} did not end within {WAIT_S:g} s:\n{self.log_end()}") from None
         return code
 
-    async def _read(self, process: asyncio.subprocess.Process) -> None:
+    async def _read_output(self, process: asyncio.subprocess.Process) -> None:
         """Read the process's output until it exits."""
         assert process.stdout is not None
         async for line in process.stdout:
@@ -179,7 +180,7 @@ class RealNode:
         async with self._state_changed:
             self._state_changed.notify_all()
 
-    async def _wait(self, condition: Callable[[], bool], what: str) -> None:
+    async def _wait_until(self, condition: Callable[[], bool], what: str) -> None:
         try:
             async with asyncio.timeout(WAIT_S), self._state_changed:
                 await self._state_changed.wait_for(lambda: condition() or not self.running)
@@ -204,6 +205,7 @@ class RealCluster:
         prefix of each node's command. `workers` is the number of nodes on each host."""
         self.folder = folder
         self.record = folder / "record"
+        """The folder in which the nodes record their disk writes."""
         self.record.mkdir(parents=True)
         self._addresses = addresses or _free_addresses()
         self._node_command, self._launcher = node_command, launcher
@@ -228,7 +230,7 @@ class RealCluster:
         """Add a sixth node, which waits for `quorate join` once it is started. `ring` and `replicas` do not include
         it.
         """
-        new, peers = _member(NODES + 1, self._addresses), ",".join(one.peer_address for one in self.ring.members)
+        new, peers = _make_member(NODES + 1, self._addresses), ",".join(one.peer_address for one in self.ring.members)
         listen = ("--client-listen", new.client_address, "--peer-listen", new.peer_address)
         return self._add(new, "--join", peers, "--host", new.host, *listen)
 
@@ -289,14 +291,14 @@ class RealCluster:
         await asyncio.gather(*(node.close() for node in self.nodes.values()), return_exceptions=True)
 
 
-def _member(number: int, addresses: Callable[[int], tuple[str, int]], workers: int = 1) -> Member:
+def _make_member(number: int, addresses: Callable[[int], tuple[str, int]], workers: int = 1) -> Member:
     host, port = addresses(number)
     client, http, peer = (f"{host}:{port + offset + number}" for offset in (0, 100, 200))
     return Member(number, new_id(), f"n{number}", f"machine{1 + (number - 1) // workers}", "", 1, peer, client, http)
 
 
 def _found_cluster(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
-    members = [_member(number, addresses, workers) for number in range(1, NODES + 1)]
+    members = [_make_member(number, addresses, workers) for number in range(1, NODES + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())
     )

@@ -63,6 +63,7 @@ class Namespaces:
         self._pid = os.getpid()
         self._bridge = f"qb{self._pid}"
         self.delays = False
+        """True if this network can delay packets."""
         self.no_delay_because = ""
         self._delayed_nodes: list[int] = []
         self._switch: Switch | None = None
@@ -75,7 +76,7 @@ class Namespaces:
             require_command("ip", "netns", "add", self.namespace(1))
             require_command("ip", "link", "add", self._bridge, "type", "bridge")
             require_command(*self.launcher(1), "nft", "list", "tables")
-            self._make()
+            self._make_network()
         except BaseException:
             self.close()
             raise
@@ -155,7 +156,7 @@ class Namespaces:
     def _host(self, number: int) -> str:
         return f"198.{18 + (self._pid >> 8) % 2}.{self._pid % 256}.{number}"
 
-    def _make(self) -> None:
+    def _make_network(self) -> None:
         for number in self._numbers[1:]:
             command("ip", "netns", "add", self.namespace(number))
         if not self._wants_delays or self._has_netem() or not self._make_switch():

@@ -88,6 +88,7 @@ class FaultTarget:
 
 
 async def kill(scene: FaultTarget) -> None:
+    """In each cycle, kill one or two nodes and start them again."""
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.05, 0.8)
@@ -110,6 +111,7 @@ async def kill(scene: FaultTarget) -> None:
 
 
 async def pause(scene: FaultTarget) -> None:
+    """In each cycle, suspend one or two nodes and resume them."""
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.1, 0.6)
@@ -124,6 +126,7 @@ async def pause(scene: FaultTarget) -> None:
 
 
 async def slow(scene: FaultTarget) -> None:
+    """In each cycle, let one node run for only a fraction of the time."""
     for _ in range(scene.cycles):
         victim = scene.victims()[0]
         for _ in range(SLOW_PERIODS):
@@ -136,6 +139,7 @@ async def slow(scene: FaultTarget) -> None:
 
 
 async def reboot(scene: FaultTarget) -> None:
+    """In each cycle, cut the power of two nodes, and start the second one late."""
     for _ in range(scene.cycles):
         first, second = scene.rng.sample(list(scene.cluster.nodes.values()), 2)
         await scene.load(0.1, 0.6)
@@ -173,6 +177,7 @@ async def lose_host(scene: FaultTarget) -> None:
 
 
 async def restart(scene: FaultTarget) -> None:
+    """In each cycle, stop one or two nodes cleanly and start them again."""
     for _ in range(scene.cycles):
         victims = scene.victims()
         await scene.load(0.1, 0.6)
@@ -190,6 +195,7 @@ async def restart(scene: FaultTarget) -> None:
 
 
 async def network(scene: FaultTarget) -> None:
+    """In each cycle, partition the network, or drop or delay packets."""
     net = scene.network
     assert net is not None, "the trial has namespaces"
     kinds: list[Callable[[], Awaitable[None]]] = [
@@ -256,6 +262,7 @@ async def _delay(scene: FaultTarget, net: Namespaces) -> None:
 
 
 async def disk_full(scene: FaultTarget) -> None:
+    """In each cycle, fill one node's disk, and check that the node is fenced while the others keep writing."""
     disk = scene.disk
     assert disk is not None, "the trial has a small disk"
     victim = scene.cluster.nodes[max(scene.cluster.nodes)]
@@ -320,6 +327,7 @@ async def _start_on_full_disk(scene: FaultTarget, victim: RealNode) -> None:
 
 
 async def clock(scene: FaultTarget) -> None:
+    """In each cycle, move the wall clocks of one or two nodes."""
     nodes = list(scene.cluster.nodes.values())
     for _ in range(scene.cycles):
         await scene.load(0.1, 0.8)
@@ -350,3 +358,4 @@ NEMESES: Final[dict[str, Callable[[FaultTarget], Awaitable[None]]]] = {
     "disk-full": disk_full,
     "clock": clock,
 }
+"""The function that injects each trial's faults, by the trial's name."""

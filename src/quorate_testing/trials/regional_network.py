@@ -89,6 +89,7 @@ class RegionalNetwork(Namespaces):
         return range(first, first + self._size - 1)
 
     def clients(self, region: str) -> int:
+        """Return the number of the host on which a region's clients run."""
         return self.hosts(region).stop
 
     def delay_ms(self, one: str, other: str) -> float:
@@ -137,8 +138,8 @@ class RegionalNetwork(Namespaces):
     def _wire(self, region: str) -> str:
         return f"qw{self._bridge[2:]}-{self.regions.index(region) + 1}"
 
-    def _make(self) -> None:
-        super()._make()
+    def _make_network(self) -> None:
+        super()._make_network()
         links = {number: self._hardware_address(number) for number in self._numbers}
         entries = [("neigh", "add", self._host(number), "lladdr", link) for number, link in links.items()]
         for number in self._numbers:

@@ -107,9 +107,9 @@ class RegisterLoad:
         return rng.below(2)
 
     def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
-        self._run(self._ask(client, node, request))
+        self._run(self._send_request(client, node, request))
 
-    async def _ask(self, client: RegisterClient, node: int, request: GetRequest | PutRequest) -> None:
+    async def _send_request(self, client: RegisterClient, node: int, request: GetRequest | PutRequest) -> None:
         command, invoked_us = command_of(request), self.now_us
         if node:
             command = command.to_any_node()

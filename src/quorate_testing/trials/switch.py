@@ -21,7 +21,7 @@ from typing import Final
 from quorate_testing.trials.ground import CommandFailed
 
 DEVICE: Final = Path("/dev/net/tun")
-WAITING_MAX: Final = 20_000
+DELAYED_FRAMES_MAX: Final = 20_000
 """Maximum number of delayed frames on all ports together."""
 FRAME_BYTES_MAX: Final = 2_048
 FRAMES_PER_TURN: Final = 64
@@ -84,7 +84,7 @@ class Switch:
             delay_s = self._delays_s.get((source, target), 0.0)
             if not delay_s:
                 self._forward(target, frame)
-            elif self._waiting < WAITING_MAX:
+            elif self._waiting < DELAYED_FRAMES_MAX:
                 self._waiting += 1
                 self._loop.call_later(delay_s, self._forward_delayed_frame, target, frame)
 

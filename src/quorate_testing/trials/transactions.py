@@ -33,6 +33,7 @@ from quorate_testing.trials.workload import now_us
 
 BACKUPS: Final = 4
 CHANGES: Final = ("wipe", "join", "leave")
+"""The membership changes that the trial makes."""
 FAULTS_DURING_CHANGE_MAX: Final = 10
 """After this many faults, the trial waits for the change, which may never finish while nodes keep failing."""
 THINK_MEAN_S: Final = 0.04
@@ -67,7 +68,7 @@ class TransactionTrial:
     async def run(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
         """Run the trial. Raises `TrialError` if it cannot reach a verdict."""
         try:
-            await self._open()
+            await self._start_and_set_up()
             await self._run_under_faults(network, cycles, say)
             say("reading all keys")
             await self._audit(self.table)
@@ -76,7 +77,7 @@ class TransactionTrial:
         finally:
             await self._cluster.close()
 
-    async def _open(self) -> None:
+    async def _start_and_set_up(self) -> None:
         cluster = self._cluster
         await cluster.start_all()
         for bucket, more in zip(BUCKETS, ([], ["placement=together"]), strict=True):

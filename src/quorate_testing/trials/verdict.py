@@ -83,13 +83,14 @@ def check_store(number: int, recorded: Mapping[bytes, bytes], stored: Mapping[by
     return [
         Violation(
             "store",
-            f"n{number} was given {_size(recorded.get(key))} for {key!r}, and its store holds {_size(stored.get(key))}",
+            f"n{number} was given {_describe_value(recorded.get(key))} for {key!r}, "
+            f"and its store holds {_describe_value(stored.get(key))}",
         )
         for key in wrong
     ]
 
 
-def _size(value: bytes | None) -> str:
+def _describe_value(value: bytes | None) -> str:
     return "nothing" if value is None else f"{len(value)} bytes ending in {value[-8:].hex()}"
 
 

@@ -40,6 +40,7 @@ BUCKETS: Final = {
 }
 """Each bucket's settings that differ from the defaults (n=3, r=2, w=2, siblings, fallbacks allowed)."""
 STRICT: Final = (b"ledgers",)
+"""The buckets that use strict quorums."""
 LAST_WRITE_WINS: Final = (b"profiles",)
 QUORUM: Final = 2
 
@@ -133,6 +134,7 @@ class Workload:
 
     @property
     def generation(self) -> int:
+        """The number of the current set of keys, which changes every `GENERATION_REQUESTS` requests."""
         return self.requests // GENERATION_REQUESTS
 
     def check(self) -> None:

@@ -58,12 +58,16 @@ class Request(NamedTuple):
 
 
 class Completion(NamedTuple):
+    """The completion record of a batch: its number and attempt, and the reply to repeat for a retry."""
+
     number: int = 0
     attempt: int = 0
     reply: Reply | None = None
 
 
 class Entry(NamedTuple):
+    """One entry of a replica group's log."""
+
     group: str
     writes: tuple[tuple[str, Programs | Completion], ...]
     effects: Programs = ()
@@ -72,6 +76,8 @@ class Entry(NamedTuple):
 
 
 class State(NamedTuple):
+    """One state of the model: the sender, the messages in flight, the logs, and what clients have received."""
+
     faults_left: int
     is_split: bool
     """False while all keys are in one replica group. True once a ring change has given each list its own group."""
@@ -79,19 +85,25 @@ class State(NamedTuple):
     unsent: frozenset[Program]
     last_number: int = 0
     unanswered: frozenset[Request] = frozenset()
+    """The batches that the sender is waiting for."""
     declined: frozenset[Program] = frozenset()
+    """The programs that a leader has declined, and that the sender must run itself."""
     to_requeue: frozenset[Program] = frozenset()
     closed: frozenset[int] = frozenset()
+    """The client connections that have closed."""
     # The network and the groups
     in_flight: frozenset[Request] = frozenset()
     held: frozenset[Request] = frozenset()
+    """The blocking pops that are waiting at the leader."""
     undecided: tuple[Entry, ...] = ()
     decided: frozenset[tuple[str, Any]] = frozenset()
     # The history, which only the checks read
     effects: Programs = ()
     """The programs whose writes are decided, by connection and then in the order of their decisions."""
     announced: Programs = ()
+    """The programs whose events were announced."""
     delivered: Programs = ()
+    """The popped elements that clients have received."""
 
     def group_of(self, key: str) -> str:
         return key[0] if self.is_split else ""
@@ -111,6 +123,7 @@ Step = Callable[[State], Iterable[State]]
 
 
 def execute(program: Program, elements: Programs) -> tuple[Outcome, Programs]:
+    """Run one program on a list, and return its outcome and the list's new elements."""
     if program.action == PUSH:
         return program, (*elements, program)
     return (elements[0] if elements else EMPTY), elements[1:]
@@ -129,6 +142,8 @@ def with_added(history: Programs, programs: Iterable[Program]) -> Programs:
 
 
 class Protocol:
+    """The correct protocol. Each planted bug overrides one of its methods."""
+
     def steps(self) -> list[Step]:
         """Return all steps. A step may make `faults_left` negative, and the search drops such states."""
         sender = [self.send, self.time_out, self.run_declined, self.requeue, self.close_connection]
@@ -210,6 +225,7 @@ class Protocol:
                 yield self.on_outcome(after, program, outcome)
 
     def requeue(self, state: State) -> Iterator[State]:
+        """Return a popped element to its list, because its client has disconnected."""
         for element in sorted(state.to_requeue):
             if not state.log_of(group := state.group_of(element.key)):
                 entry = Entry(group, ((element.key, (element, *state.latest()[element.key])),))
@@ -222,6 +238,7 @@ class Protocol:
     # --- the leader ---
 
     def arrive(self, state: State) -> Iterator[State]:
+        """Deliver any request in flight to the leader."""
         for request in sorted(state.in_flight):
             yield from self.serve(state._replace(in_flight=state.in_flight - {request}), request, may_hold=True)
 
@@ -236,6 +253,7 @@ class Protocol:
             yield self.on_reply(state.after_fault()._replace(held=state.held - {request}), request, refusal(request))
 
     def serve(self, state: State, request: Request, may_hold: bool) -> Iterator[State]:
+        """Handle a request at the leader: ignore an outdated one, repeat a stored reply, or run the batch."""
         record = state.latest().get(request.batch_key, Completion())
         if self.is_superseded(request, record):
             yield state
@@ -311,6 +329,7 @@ class Protocol:
             yield self.on_reply(after, *entry.answer) if entry.answer else after
 
     def take_over(self, state: State) -> Iterator[State]:
+        """Change the leader of a group."""
         groups = {entry.group for entry in state.undecided} | {state.group_of(one.batch_key) for one in state.held}
         for group in sorted(groups):
             yield from self.end_term(state, group)

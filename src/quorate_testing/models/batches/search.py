@@ -11,6 +11,8 @@ from quorate_testing.models.groups.checks import Violation
 
 
 class Scenario(NamedTuple):
+    """The commands and the number of faults that one search explores."""
+
     pipelines: tuple[str, ...]
     """The commands of each connection, such as "push a, blocking pop b". A list's name is one letter."""
     faults: int

@@ -103,12 +103,12 @@ class Invariants:
         self._durable: defaultdict[Group, list[Records]] = defaultdict(list)
         self._latest: dict[Group, Tail] = {}
         """For each group, the longest tail that was sent in the highest term."""
-        self._closed: set[Group] = set()
+        self._closed_groups: set[Group] = set()
 
     def on_message(self, message: Message) -> None:
         """Check a message against the durable entries. Raises `Violation`."""
         if isinstance(message, Closed):
-            self._closed.add(message.group)
+            self._closed_groups.add(message.group)
         if isinstance(message, Accept):
             group, tail, durable = message.group, message.tail, self._durable[message.group]
             latest = self._latest.get(group, Tail())
@@ -117,7 +117,7 @@ class Invariants:
             if tail.term >= latest.term:
                 if tail.end < len(durable) or durable[tail.floor :] != list(tail.entries[: len(durable) - tail.floor]):
                     raise Violation(f"diverging logs: {tail.term} lacks a durable entry")
-                if group in self._closed and tail.end > len(durable):
+                if group in self._closed_groups and tail.end > len(durable):
                     raise Violation(f"diverging logs: {tail.term} has an entry although its group is closed")
                 self._latest[group] = tail
 

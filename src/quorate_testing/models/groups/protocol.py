@@ -42,6 +42,8 @@ class Term(NamedTuple):
 
 
 class Group(NamedTuple):
+    """A replica group: a set of keys, and the replicas that keep one log for them."""
+
     since: int
     """The ring version that assigned this group's keys to its replicas."""
     replicas: tuple[int, ...]
@@ -95,9 +97,12 @@ class Record(NamedTuple):
 
 Records = Mapping[int, Record]
 ABSENT = Record()
+"""The record of a key that was never written."""
 
 
 class Tail(NamedTuple):
+    """The entries of a group's log above `floor`, and the term in which they were accepted."""
+
     term: Term = Term()
     floor: int = 0
     entries: tuple[Records, ...] = ()
@@ -135,11 +140,15 @@ class Reply(NamedTuple):
 
 
 class Prepare(NamedTuple):
+    """A would-be leader's request for a promise to reject lower terms."""
+
     group: Group
     term: Term
 
 
 class Promise(NamedTuple):
+    """A replica's reply to `Prepare`, with its tail."""
+
     group: Group
     term: Term
     tail: Tail
@@ -147,6 +156,8 @@ class Promise(NamedTuple):
 
 
 class Accept(NamedTuple):
+    """A leader's request to store its tail."""
+
     group: Group
     tail: Tail
     """The whole tail. A real message omits the entries that the follower already has from this term."""
@@ -157,6 +168,8 @@ class Accept(NamedTuple):
 
 
 class Accepted(NamedTuple):
+    """A replica's acknowledgement of an `Accept`."""
+
     group: Group
     term: Term
     serial: int
@@ -168,6 +181,8 @@ class Accepted(NamedTuple):
 
 
 class Closed(NamedTuple):
+    """The announcement that a former group has no log entries left."""
+
     group: Group
 
 
@@ -234,12 +249,15 @@ class Node:
     # --- storage and rings ---
 
     def replica(self, group: Group) -> Replica:
+        """Return this node's latest state for `group`, including unsynced writes."""
         return self.disks[-1].replicas.get(group) or Replica()
 
     def synced(self, group: Group) -> Replica:
+        """Return this node's state for `group` as last synced to disk."""
         return self.disks[0].replicas.get(group) or Replica()
 
     def stored(self, key: int) -> Record:
+        """Return the key's record in this node's storage, including unsynced writes."""
         return self.disks[-1].records.get(key, ABSENT)
 
     def store(self, group: Group, replica: Replica) -> None:
@@ -340,6 +358,7 @@ class Node:
             self.replicate(group)
 
     def latest(self, tails: Iterable[Tail]) -> Tail:
+        """Return the tail that a new leader must adopt."""
         return max(tails, key=lambda tail: (tail.term, tail.end, tail.floor))
 
     def leadership(self, group: Group) -> Leadership | None:

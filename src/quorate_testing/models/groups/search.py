@@ -11,6 +11,7 @@ from quorate_testing.models.groups.checks import Invariants, ReplyChecker, Viola
 from quorate_testing.models.groups.protocol import Disk, Group, Message, Node, Reply, Request, Ring, Term, newest
 
 KEYS = range(8)
+"""The keys that the model's clients use."""
 STEPS = 400
 DELAYED_MAX = 40
 SETTLING_ROUNDS = 8
@@ -52,9 +53,11 @@ class World:
         self.delayed: list[Delivery] = []
         self.isolated: set[int] = set()
         self.open: dict[int, Request] = {}
+        """The unanswered request of each origin node."""
         self.requests = self.proposals = 0
         self.promises, self.invariants = ReplyChecker(), Invariants()
         self.seen: Counter[str] = Counter()
+        """Number of times that each kind of event has occurred."""
 
     def run(self) -> None:
         """Take random steps. Each run draws its own weights, because some bugs show only if certain steps are rare."""
@@ -152,11 +155,13 @@ class World:
                 arrive()
 
     def release(self, _: Node) -> None:
+        """Put some delayed messages back in flight."""
         self.rng.shuffle(self.delayed)
         self.in_flight += self.delayed[:8]
         del self.delayed[:8]
 
     def isolate(self, _: Node) -> None:
+        """Choose a new random set of nodes to cut off."""
         self.isolated = set(self.rng.sample(range(self.size), self.rng.choice([0, 1, 1, 1, self.n // 2])))
 
     # --- clients ---
@@ -178,6 +183,7 @@ class World:
             self.in_flight.append((origin.number, leader.number, lambda: leader.on_request(request)))
 
     def begin(self, origin: int, keys: tuple[int, ...], writes: bool) -> Request:
+        """Create a new request from the node `origin`."""
         self.requests += 1
         synced = writes and len(keys) > 1 and self.rng.random() < 0.5
         request = self.open[origin] = Request(origin, self.requests, keys, writes, synced)
@@ -274,6 +280,7 @@ class World:
         )
 
     def decide(self, ring: Ring, event: str = "renewals") -> None:
+        """Make `ring` the newest ring, with the next version."""
         self.ring = ring._replace(version=ring.version + 1)
         self.seen[event] += 1
 

@@ -80,8 +80,8 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequ
     """Describe a client's request."""
     within = f"within {request.timeout_ms} ms"
     if isinstance(request, KeysRequest):
-        return f"LIST {_text(request.bucket)}:{_text(request.prefix)}*  {within}"
-    name = f"{_text(request.bucket)}:{_text(request.key)}"
+        return f"LIST {_describe_bytes(request.bucket)}:{_describe_bytes(request.prefix)}*  {within}"
+    name = f"{_describe_bytes(request.bucket)}:{_describe_bytes(request.key)}"
     if isinstance(request, GetRequest):
         return f"GET {name}{f' r={request.r}' if request.r else ''}  {within}"
     if isinstance(request, ExpiryRequest):
@@ -89,7 +89,7 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequ
     parts = ["DELETE" if request.delete else "CHANGE" if request.changes else "PUT", name]
     parts += [_describe_change(change) for change in request.changes]
     if not (request.delete or request.changes):
-        parts.append(f'"{_text(request.value)}"')
+        parts.append(f'"{_describe_bytes(request.value)}"')
     if request.context is not None:
         seen = describe_clock(request.context.clock)
         parts.append(f"replacing {seen}" if request.context.clock else "replacing nothing")
@@ -146,7 +146,7 @@ def describe_message(message: PeerMessage) -> str:
 def describe_key(stored_key: bytes) -> str:
     """Format a storage key as bucket:key."""
     _, bucket, key = split_storage_key(stored_key)
-    return f"{_text(bucket)}:{_text(key)}"
+    return f"{_describe_bytes(bucket)}:{_describe_bytes(key)}"
 
 
 def describe_body(body: bytes) -> str:
@@ -155,7 +155,9 @@ def describe_body(body: bytes) -> str:
         record = decode_register(body)
     except (QuorateError, ValueError):
         return f"{len(body)} bytes"
-    elements = [f"{_text(element.name)}@{_dot(element.actor, element.counter)}" for element in record.elements]
+    elements = [
+        f"{_describe_bytes(element.name)}@{_dot(element.actor, element.counter)}" for element in record.elements
+    ]
     elements = [f"<{' '.join(elements)}>"] if elements else []
     ballot = [_ballot(record.ballot)] if record.ballot != NO_BALLOT else []
     return " ".join([describe_siblings(record.siblings), *elements, describe_clock(record.clock), *ballot])
@@ -163,13 +165,13 @@ def describe_body(body: bytes) -> str:
 
 def _describe_change(change: Change) -> str:
     value = "" if change.value is None else f" {change.value!r}"
-    return f"{_ACTIONS[change.action]} {_text(change.name)}{value}"
+    return f"{_ACTIONS[change.action]} {_describe_bytes(change.name)}{value}"
 
 
 def describe_siblings(siblings: list[Sibling]) -> str:
     told = []
     for one in siblings:
-        what = f'"{_text(one.value)}"' if one.kind != TOMBSTONE else "†"
+        what = f'"{_describe_bytes(one.value)}"' if one.kind != TOMBSTONE else "†"
         expiry = f" until {one.expiry_ms}" if one.expiry_ms else ""
         told.append(f"{_dot(one.actor, one.counter)}={what}{expiry}")
     return f"[{', '.join(told)}]"
@@ -188,7 +190,7 @@ def _ballot(ballot: Ballot) -> str:
     return f"⟨{ballot.ring_version}.{ballot.round} n{member_of(ballot.proposer)} {ballot.step}⟩"
 
 
-def _text(name: bytes) -> str:
+def _describe_bytes(name: bytes) -> str:
     text = name[: FIELD_LENGTH_MAX + 1].decode("utf-8", "backslashreplace")
     return text if len(name) <= FIELD_LENGTH_MAX else f"{text[:12]}… ({len(name)} bytes)"
 

@@ -71,13 +71,13 @@ class VirtualLoop:
                 if process.paused_until_us > time_us:
                     self._push(process.paused_until_us, timer)
                     continue
-                if process.fuse:
-                    process.fuse -= 1
-                    if process.fuse == 0:
+                if process.callbacks_until_fault:
+                    process.callbacks_until_fault -= 1
+                    if process.callbacks_until_fault == 0:
                         self.now_us = time_us
                         # Requeue the callback at its old position, because the process may survive the fault.
                         heappush(heap, (time_us, sequence, timer))
-                        process.explode()
+                        process.run_scheduled_fault()
                         continue
             self.now_us = time_us
             timer.callback = None
@@ -89,18 +89,18 @@ class VirtualLoop:
 class Process:
     """The `Scheduler` port for one incarnation of a node's process. Delays follow the machine's drifting clock."""
 
-    __slots__ = ("_explosion", "_loop", "_rate", "alive", "fuse", "paused_until_us")
+    __slots__ = ("_clock_rate", "_loop", "_scheduled_fault", "alive", "callbacks_until_fault", "paused_until_us")
 
     def __init__(self, loop: VirtualLoop, rate: float = 1.0) -> None:
         """`rate` is the clock drift: the machine's milliseconds per true millisecond."""
         assert 0.5 < rate < 2.0, rate
         self._loop = loop
-        self._rate = rate
+        self._clock_rate = rate
         self.alive = True
         self.paused_until_us = 0
-        self.fuse = 0
+        self.callbacks_until_fault = 0
         """Number of callbacks until a scheduled fault hits this process. 0 if none is scheduled."""
-        self._explosion: Callback | None = None
+        self._scheduled_fault: Callback | None = None
 
     def call_before_callback(self, callbacks: int, explosion: Callback) -> None:
         """Call `explosion` just before this process runs its callback number `callbacks`, counted from 1.
@@ -109,10 +109,10 @@ class Process:
         crash after a random number of callbacks does.
         """
         assert callbacks >= 1
-        self.fuse, self._explosion = callbacks, explosion
+        self.callbacks_until_fault, self._scheduled_fault = callbacks, explosion
 
-    def explode(self) -> None:
-        explosion, self._explosion = self._explosion, None
+    def run_scheduled_fault(self) -> None:
+        explosion, self._scheduled_fault = self._scheduled_fault, None
         assert explosion is not None
         explosion()
 
@@ -124,7 +124,7 @@ class Process:
 
     def call_later(self, delay_ms: float, callback: Callback) -> Timer:
         """Run `callback` after `delay_ms` by this machine's clock. The delay is rounded up, so it is never early."""
-        delay_us = int(max(0.0, delay_ms) * 1000 / self._rate) + 1
+        delay_us = int(max(0.0, delay_ms) * 1000 / self._clock_rate) + 1
         return self._loop.at(self._loop.now_us + delay_us, callback, self)
 
     def at_true_time(self, time_us: int, callback: Callback) -> Timer:

@@ -21,12 +21,12 @@ _HEADER = struct.Struct("<qii")
 class Trace:
     """The running hash of a simulation and its optional transcript."""
 
-    __slots__ = ("_hash", "_write", "events", "watch")
+    __slots__ = ("_hash", "_write_line", "events", "watch")
 
     def __init__(self, write: Callable[[str], None] | None = None) -> None:
         """`write` receives the transcript's lines. None disables the transcript."""
         self._hash = xxhash.xxh3_128()
-        self._write = write
+        self._write_line = write
         self.events = 0
         self.watch: Watch | None = None
         """Called with the arguments of `event`, to filter the transcript (`runner/transcript.py`)."""
@@ -36,8 +36,8 @@ class Trace:
         self.events += 1
         self._hash.update(_HEADER.pack(time_us, actor, kind))
         self._hash.update(content)
-        if self._write is not None:
-            self._write(f"{time_us / 1000:12.3f}  {line()}")
+        if self._write_line is not None:
+            self._write_line(f"{time_us / 1000:12.3f}  {line()}")
         if self.watch is not None:
             self.watch(time_us, actor, kind, content, line)
 

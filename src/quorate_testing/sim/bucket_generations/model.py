@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Period:
+    """The time during which one edition of the bucket's contents may have been live."""
+
     edition: int
     began_us: float
     ended_us: float = math.inf
@@ -42,6 +44,8 @@ class Read:
 
 @dataclass
 class Model:
+    """The history of one run: the bucket's editions, and all writes and reads."""
+
     periods: list[Period] = field(default_factory=lambda: [Period(0, 0)])
     writes: list[Write] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)

@@ -110,7 +110,9 @@ class BucketSimulation:
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._run_round(number)
             self._is_requesting = False
-            self._wait(lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted")
+            self._wait_until(
+                lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted"
+            )
             self._check_single_keys()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
@@ -137,7 +139,7 @@ class BucketSimulation:
     def _run_round(self, number: int) -> None:
         model, rng = self._model, self._rng
         order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
-        staged = self._load(number) if order == "load" else 0
+        staged = self._stage_and_load(number) if order == "load" else 0
         cut_off = self._minority() if "partition" in self.options.faults and rng.chance(0.5) else []
         behind_ms = rng.choice((0, CLOCK_BEHIND_MS)) if cut_off else 0
         self._partition(cut_off, number, behind_ms)
@@ -154,14 +156,14 @@ class BucketSimulation:
         if self._returned_us < math.inf:
             self._write_during_change(cut_off, number)
         version = self._entry().changed
-        self._wait(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
+        self._wait_until(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
         present.ended_us = min(self._returned_us, self.loop.now_us)
-        self._wait(lambda: not self._fault_context.running, "the faults did not end")
+        self._wait_until(lambda: not self._fault_context.running, "the faults did not end")
         self._heal()
         self._check_single_keys()
         for member in cut_off:
             self.cluster.jump(member, behind_ms)
-        self._single_keys.delete_other_buckets(number, self._wait)
+        self._single_keys.delete_other_buckets(number, self._wait_until)
         self._advance(rng.choice((100.0, 1_500.0)))
 
     def _write_during_change(self, members: list[int], round_: int) -> None:
@@ -172,7 +174,7 @@ class BucketSimulation:
             self.cluster.kill(members[0])
 
     def _check_single_keys(self) -> None:
-        self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait)]
+        self._violations += [Violation("model", text) for text in self._single_keys.check(self._wait_until)]
 
     def _request_change(self, step: BucketEpochStep | None, staged: int) -> None:
         """Make exactly one change to the bucket, and wait until it is decided. A `step` of None deletes the bucket."""
@@ -198,12 +200,12 @@ class BucketSimulation:
                 node.change_bucket_epoch(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
-        self._wait(lambda: not self._operator.pending and is_decided(), "an operator's change did not finish")
+        self._wait_until(lambda: not self._operator.pending and is_decided(), "an operator's change did not finish")
 
     def _entry(self) -> Entry:
         return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
 
-    def _load(self, edition: int) -> int:
+    def _stage_and_load(self, edition: int) -> int:
         """Stage a new epoch of the bucket, load half of the keys into it, and return its number."""
         self._request_change("stage", 0)
         self._heal()
@@ -212,7 +214,7 @@ class BucketSimulation:
             value = b"loaded %d" % edition
             self._model.writes.append(Write(key, value, 0, 0, edition))
             self._operator.order(partial(put, PutRequest(stored_bucket(BUCKET, staged), key, value)))
-        self._wait(lambda: not self._operator.pending, "a bucket load never completed")
+        self._wait_until(lambda: not self._operator.pending, "a bucket load never completed")
         return staged
 
     def _members_behind(self, version: int) -> int:
@@ -295,14 +297,14 @@ class BucketSimulation:
     def _heal(self) -> None:
         cluster = self.cluster
         self._end_faults()
-        self._wait(
+        self._wait_until(
             lambda: cluster.whole() and not self._members_behind(cluster.ring.version), "the cluster did not recover"
         )
 
     def _advance(self, delay_ms: float) -> None:
         self.loop.run_until(self.loop.now_us + int(1000 * delay_ms))
 
-    def _wait(self, condition: Callable[[], bool], problem: str) -> None:
+    def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
         limit_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS
         while not condition():
             if self.loop.now_us > limit_us:

@@ -30,6 +30,8 @@ WaitFor = Callable[[Callable[[], bool], str], None]
 
 
 class SingleKeys:
+    """Writes single keys around a bucket change, and later checks which of them have survived."""
+
     def __init__(self, cluster: Cluster, operator: Operator, rng: SeededRng) -> None:
         self._cluster = cluster
         self._operator = operator

@@ -121,7 +121,8 @@ def check_no_loss(
             if lost:
                 violations.append(
                     Violation(
-                        Check.LOST_WRITE, f"acknowledged write {_name(write)} with dots {dots} is lost; final: {final}"
+                        Check.LOST_WRITE,
+                        f"acknowledged write {_describe_write(write)} with dots {dots} is lost; final: {final}",
                     )
                 )
     return violations
@@ -165,7 +166,7 @@ def check_no_resurrection(writes: Sequence[WriteEntry], final: Record, observer:
             violations += [
                 Violation(
                     Check.RESURRECTION,
-                    f"write {_name(write)} replaced {_show(sibling)}, which has reappeared; final: {final}",
+                    f"write {_describe_write(write)} replaced {_show(sibling)}, which has reappeared; final: {final}",
                 )
                 for sibling in final.siblings
                 if covers(context, sibling.dot) and sibling.dot not in own
@@ -183,7 +184,8 @@ def check_no_value_rewritten(writes: Sequence[WriteEntry], observer: Observer) -
     return [
         Violation(
             Check.RESURRECTION,
-            f"write {_name(write)} has more versions than its client's attempts explain: {observer.dots_of(write)}",
+            f"write {_describe_write(write)} has more versions than its client's attempts explain: "
+            f"{observer.dots_of(write)}",
         )
         for write in writes
         if not (write.operation or write.delete)
@@ -395,7 +397,10 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
             writer[write.storage_key, write.value] = write
         if write.outcome == FAILED and observer.dots_of(write):
             violations.append(
-                Violation(Check.FAILED_WRITE, f"write {_name(write)} was reported as not done, but is stored on a disk")
+                Violation(
+                    Check.FAILED_WRITE,
+                    f"write {_describe_write(write)} was reported as not done, but is stored on a disk",
+                )
             )
     answers = [(read.storage_key, read.siblings) for read in history.reads]
     answers += [(key, [s for s in record.siblings if s.kind != TOMBSTONE]) for key, record in finals.items()]
@@ -415,7 +420,9 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
                 )
             elif found.outcome == FAILED:
                 violations.append(
-                    Violation(Check.FAILED_WRITE, f"{key!r} was answered with {_name(found)}, reported as not done")
+                    Violation(
+                        Check.FAILED_WRITE, f"{key!r} was answered with {_describe_write(found)}, reported as not done"
+                    )
                 )
     return violations
 
@@ -483,5 +490,5 @@ def _show(sibling: Sibling) -> str:
     return f"{sibling.value!r} (dot {sibling.dot})" if sibling.kind != TOMBSTONE else f"the delete {sibling.dot}"
 
 
-def _name(write: WriteEntry) -> str:
+def _describe_write(write: WriteEntry) -> str:
     return f"#{write.number} of {write.storage_key!r} ({'delete' if write.delete else repr(write.value)})"

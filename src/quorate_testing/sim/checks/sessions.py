@@ -154,9 +154,9 @@ class _QuorumGuarantees:
         """For each (session, storage key), the (time, kind, index) of its strict reads and acknowledgements."""
         self._strict_acks: list[tuple[int, int, Dot]] = []
         """(w, start time, dot) of all strict acknowledgements."""
-        self._collect(observer)
+        self._index_history(observer)
 
-    def _collect(self, observer: Observer) -> None:
+    def _index_history(self, observer: Observer) -> None:
         found: dict[tuple[bytes, int], dict[Actor, list[tuple[int, int, int]]]] = {}
         for index, read in enumerate(self._history.reads):
             if read.strict and read.session and read.r >= self._quorum_min:

@@ -38,7 +38,7 @@ class ReplacingWrites:
     def __init__(self, writes: Sequence[WriteEntry], replicas: int) -> None:
         self.found = 0
         """Number of such writes."""
-        self._lists: list[tuple[list[int], list[int]]] = []
+        self._times_by_quorum: list[tuple[list[int], list[int]]] = []
         """Entry W - 1 has two parallel lists for the writes with at least that W: their sorted start times, and for
         each start time, the earliest acknowledgement of a write that began then or later.
         """
@@ -49,11 +49,11 @@ class ReplacingWrites:
             for _, completed_us in reversed(chosen):
                 earliest_us = min(earliest_us, completed_us)
                 done_us.append(earliest_us)
-            self._lists.append(([begun_us for begun_us, _ in chosen], done_us[::-1]))
+            self._times_by_quorum.append(([begun_us for begun_us, _ in chosen], done_us[::-1]))
 
     def earliest_acknowledgement_us(self, after_us: int, w_min: int) -> float:
         """Return the earliest acknowledgement among the writes with at least this W that began after `after_us`."""
-        begun_us, done_us = self._lists[w_min - 1]
+        begun_us, done_us = self._times_by_quorum[w_min - 1]
         index = bisect_right(begun_us, after_us)
         return done_us[index] if index < len(begun_us) else inf
 
@@ -74,10 +74,12 @@ def check_write_order(
     check = _WriteOrderCheck(history, observer, n)
     for key, mine in writes.items():
         sure = [one for one in mine if one.strict and one.acks and one.w >= quorum_min]
-        check.successors[key] = ReplacingWrites([one for one in sure if one.context is None or last_write_wins(key)], n)
+        check.replacing_writes_by_key[key] = ReplacingWrites(
+            [one for one in sure if one.context is None or last_write_wins(key)], n
+        )
         for one in sure:
             if not one.attempts_open and (one.operation or not one.attempts_unknown):
-                check.settled.update(((key, dot), one) for dot in observer.dots_of(one))
+                check.writes_by_dot.update(((key, dot), one) for dot in observer.dots_of(one))
         for one in sure:
             for sibling in one.shown:
                 check.replaced.setdefault((key, sibling.dot), []).append(one)
@@ -89,19 +91,19 @@ def check_write_order(
             for sibling in read.siblings:
                 text = f"was returned by a read with r={read.r} from {read.invoked_us} µs"
                 check.check_returned(read.storage_key, sibling.dot, read.r, read.invoked_us, text)
-    return check.violations, check.asked
+    return check.violations, check.values_checked
 
 
 class _WriteOrderCheck:
     def __init__(self, history: History, observer: Observer, n: int) -> None:
         self._history = history
         self._n = n
-        self.successors: dict[bytes, ReplacingWrites] = {}
-        self.settled: dict[tuple[bytes, Dot], WriteEntry] = {}
+        self.replacing_writes_by_key: dict[bytes, ReplacingWrites] = {}
+        self.writes_by_dot: dict[tuple[bytes, Dot], WriteEntry] = {}
         self.replaced: dict[tuple[bytes, Dot], list[WriteEntry]] = {}
         """For each (storage key, dot), the writes that replace that event because their clients had read it."""
         self.violations: list[Violation] = []
-        self.asked = 0
+        self.values_checked = 0
 
     def check_returned(self, key: bytes, dot: Dot, r: int, at_us: int, text: str) -> None:
         """Check that no write had replaced `dot` when `r` replicas returned it at `at_us`."""
@@ -111,10 +113,10 @@ class _WriteOrderCheck:
                 message = f"{dot} of {key!r} {text}, although write #{second.number}, whose writer had been shown it,"
                 self.violations.append(Violation(Check.WRITE_ORDER, f"{message} was acknowledged at {stored_us} µs"))
                 return
-        write = self.settled.get((key, dot))
-        if write is None or not self.successors[key].found:
+        write = self.writes_by_dot.get((key, dot))
+        if write is None or not self.replacing_writes_by_key[key].found:
             return
-        self.asked += 1
+        self.values_checked += 1
         ended_us = max(ack.completed_us for ack in write.acks)
         if write.attempts_unknown or (
             write.operation and any(ack.completed_us - ack.invoked_us >= REPEATED_AFTER_US for ack in write.acks)
@@ -123,7 +125,7 @@ class _WriteOrderCheck:
         w_min = max(1, self._n - min(write.w, r) + 1)
         if w_min > self._n:
             return
-        done_us = self.successors[key].earliest_acknowledgement_us(ended_us, w_min)
+        done_us = self.replacing_writes_by_key[key].earliest_acknowledgement_us(ended_us, w_min)
         # All disks are back at the end of a run. Before that, a lost write may be on a disk that is offline.
         if done_us >= at_us or self._lost_between(key, write.invoked_us, done_us if at_us == AT_THE_END_US else at_us):
             return

@@ -25,7 +25,7 @@ class Candidates:
         self._regions = REGIONS[: len(layout.regions)] or ("",)
         self._region_of: dict[str, str] = {}
 
-    def another(self, region: str | None = None) -> str:
+    def create_candidate(self, region: str | None = None) -> str:
         """Create a candidate in `region`, or in any region, and return its name."""
         number = len(self._region_of) + 1
         self._region_of[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
@@ -51,7 +51,7 @@ def region_plan(
     missing = [region for region in REGIONS if region not in regions]
     size, region, joins = 1 + rng.below(REGION_NODES_MAX), rng.choice(list(regions)), rng.chance(0.6)
     if missing and (joins or len(regions) == 1):
-        names = [candidates.another(missing[0]) for _ in range(size)]
+        names = [candidates.create_candidate(missing[0]) for _ in range(size)]
         return MembershipChange("join", region=missing[0]), [], names
     leaving = [member.number for member in regions[region]]
     others = [member.number for member in cluster.ring.members if member.number not in leaving]

@@ -55,7 +55,9 @@ class Machine:
         """`founding` and `newborn` are passed to the first process, as if read from its directory (see `Node`)."""
         self.number = number
         self.own = own
+        """The member that this machine runs."""
         self.founding = founding
+        """The ring that the node starts with if its disk has none."""
         self.newborn = newborn
         self.served = False
         """True once the node has been ready. From then on, an empty disk means lost data."""
@@ -94,6 +96,7 @@ class Machine:
 
     @property
     def up(self) -> bool:
+        """True if the machine's process is running."""
         return self.process is not None and self.process.alive
 
     @property
@@ -153,6 +156,7 @@ class Cluster:
         metadata = ClusterMetadata(staged(founding_ring), table or bucket_table_with_defaults(defaults))
         self._choose_level(level, may_upgrade)
         self.founding = to_value(metadata.at_level(self.level), 0)
+        """The cluster's first ring."""
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.versions_in_use = self._versions_in_use
         self.network = Network(loop, streams, trace, [])

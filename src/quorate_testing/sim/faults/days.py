@@ -21,6 +21,7 @@ from quorate_testing.sim.faults.context import WorkloadData
 QUIET_MS = 6_000
 """How long clients must be idle before a jump. This exceeds all peer timeouts, including that of a dead link."""
 POLL_MS = 250
+"""Interval between two checks of whether the clients are idle."""
 POLLS_MAX = 80
 FAULT_FREE_MS = 30_000
 """A time without faults that lets nodes find tombstones, confirm that they may be removed, and remove them."""

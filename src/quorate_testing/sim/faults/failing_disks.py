@@ -32,7 +32,6 @@ class FailingDisks:
 
     def __init__(self, scene: FaultContext) -> None:
         self._fault_context = scene
-        self._failures = 0
 
     def injectors(self) -> dict[str, Injector]:
         return {DISK_FULL: self._fill_disk, DISK_ERROR: self._inject_errors, READ_ONLY: self._make_read_only}
@@ -80,12 +79,12 @@ class FailingDisks:
         return f"n{machine.number}, {', then '.join(room)} is free"
 
     def _inject_errors(self, fault: FaultInstance) -> str:
-        return self._fail(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(BROKEN))
+        return self._fail_operations(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(BROKEN))
 
     def _make_read_only(self, fault: FaultInstance) -> str:
-        return self._fail(fault, READ_ONLY_FILE_SYSTEM, WRITES)
+        return self._fail_operations(fault, READ_ONLY_FILE_SYSTEM, WRITES)
 
-    def _fail(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:
+    def _fail_operations(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:
         rng = fault.rng
         stored = rng.chance(0.5)
         lasts_ms = rng.uniform(20.0, 1_000.0) if rng.chance(0.3) else rng.uniform(1_000.0, 12_000.0)
@@ -108,8 +107,8 @@ class FailingDisks:
                 scene.cluster.kill(number)
         scene.trace_action(fault, "disk mended", f"n{number}")
         if not machine.up and not machine.held and not machine.is_removed:
-            scene.undo_later(rng.uniform(20.0, 2_000.0), lambda: self._start(machine))
+            scene.undo_later(rng.uniform(20.0, 2_000.0), lambda: self._start_if_down(machine))
 
-    def _start(self, machine: Machine) -> None:
+    def _start_if_down(self, machine: Machine) -> None:
         if not machine.up and not machine.held and not machine.is_removed:
             self._fault_context.cluster.start(machine.number)

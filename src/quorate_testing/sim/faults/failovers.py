@@ -27,15 +27,17 @@ KILLED_SHARE: Final = 0.2
 
 
 class Failovers:
+    """Injects one failover after another."""
+
     def __init__(self, scene: FaultContext, processes: ProcessFaults) -> None:
         self._fault_context = scene
         self._cluster = scene.cluster
         self._processes = processes
-        self._count = 0
+        self._failover_count = 0
 
     def schedule_next(self) -> None:
-        self._count += 1
-        fault = self._fault_context.fault_named(f"l{self._count}")
+        self._failover_count += 1
+        fault = self._fault_context.fault_named(f"l{self._failover_count}")
         if fault is None:
             self._fault_context.undo_later(PAUSE_MS, self.schedule_next)
         else:

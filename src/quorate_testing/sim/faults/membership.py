@@ -181,21 +181,21 @@ class MembershipChanges:
             self._begin(fault, MembershipChange("weight", rng.choice(members).name, weight=1 + rng.below(3)), kind)
             return
         if kind == "join":
-            self._begin(fault, MembershipChange("join", self._candidates.another()), kind)
+            self._begin(fault, MembershipChange("join", self._candidates.create_candidate()), kind)
             return
         for victim in rng.sample(members, len(members)):
             if self._may_leave(victim.number):
-                by = self._candidates.another() if kind == "replace" else ""
+                by = self._candidates.create_candidate() if kind == "replace" else ""
                 change = MembershipChange("leave" if kind == "leave" else "replace", victim.name, by=by)
                 self._begin(fault, change, kind, victim.number)
                 return
-        self._count(kind, "withheld")
+        self._count_outcome(kind, "withheld")
 
     def _change_regions(self, fault: FaultInstance) -> None:
         """Add or remove a whole region."""
         chosen = region_plan(fault.rng, self._cluster, self._candidates, self._faults.scene.promised)
         if chosen is None or self._lost_member or self._cluster.copies.leaving:
-            self._count("region", "withheld")
+            self._count_outcome("region", "withheld")
         else:
             self._begin(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
 
@@ -236,7 +236,7 @@ class MembershipChanges:
         planned: list[Admin | Failure] = []
         node.plan(change, planned.append)
         if not planned or isinstance(planned[0], Failure):
-            self._count(kind, "refused as a plan")
+            self._count_outcome(kind, "refused as a plan")
             return
         plan = planned[0].document["id"]
         self._kinds[plan] = kind
@@ -254,9 +254,11 @@ class MembershipChanges:
             if first:
                 log.record_reply(order, reply, loop.now_us)
             if isinstance(reply, Admin):
-                self._count(kind, "decided")
+                self._count_outcome(kind, "decided")
                 return
-            self._count(kind, {"caller": "refused", "unknown": "outcome unknown"}.get(reply.kind, "unavailable"))
+            self._count_outcome(
+                kind, {"caller": "refused", "unknown": "outcome unknown"}.get(reply.kind, "unavailable")
+            )
             for number in leaving if reply.kind != "unknown" else ():
                 if number != self._lost_member:
                     copies.leaving.pop(number, None)
@@ -286,7 +288,7 @@ class MembershipChanges:
             return
 
         def replied(reply: Admin | Failure) -> None:
-            self._count("abort", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
+            self._count_outcome("abort", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
         self._faults.scene.trace_action(fault, "membership", "abort")
         node.abort(replied)
@@ -300,7 +302,7 @@ class MembershipChanges:
 
             def replied(reply: Admin | Failure) -> None:
                 log.record_reply(order, reply, cluster.loop.now_us)
-                self._count("property", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
+                self._count_outcome("property", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
             self._faults.scene.trace_action(fault, "membership", "a bucket's property changes")
             node.set_bucket(BUCKET_UNUSED, {"ttl": str(self._lifetime_s)}, replied)
@@ -321,7 +323,7 @@ class MembershipChanges:
         self._cluster.copies.leaving[victim] = machine.is_removed = True
         if machine.up:
             self._cluster.kill(victim)
-        self._count("stopped", "killed")
+        self._count_outcome("stopped", "killed")
         self._faults.scene.trace_action(fault, "membership", f"n{victim} has stopped for good")
         self._after(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
@@ -336,7 +338,7 @@ class MembershipChanges:
             self._abort(fault)  # The plan in progress may be waiting for the dead member.
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
-            by = "" if leave else self._candidates.another()
+            by = "" if leave else self._candidates.create_candidate()
             # `_may_leave` has already checked that no acknowledged write is lost.
             remedy = Remedy(accept_partial_transactions=True)
             change = MembershipChange(
@@ -362,7 +364,7 @@ class MembershipChanges:
             return
 
         def replied(reply: Admin | Failure) -> None:
-            self._count("stopped", "forced" if isinstance(reply, Admin) else "force refused")
+            self._count_outcome("stopped", "forced" if isinstance(reply, Admin) else "force refused")
 
         self._faults.scene.trace_action(fault, "membership", f"force --lost {change.node} at n{number}")
         node.force([change.node], replied, remedy=change.remedy)
@@ -378,7 +380,7 @@ class MembershipChanges:
         machine.own = msgspec.structs.replace(
             machine.own, peer_address=f"127.0.0.1:{port}", client_address=f"127.0.0.1:{port + 1}"
         )
-        self._count("move", "restarted")
+        self._count_outcome("move", "restarted")
         self._faults.scene.trace_action(fault, "membership", f"n{number} moves to port {port}")
         cluster.stop(number)
         cluster.start(number)
@@ -400,8 +402,8 @@ class MembershipChanges:
         number = fault.rng.choice(gone)
         if cluster.machines[number].up:
             cluster.kill(number)
-            self._count("revive", "killed while it left")
-        self._count("revive", "started")
+            self._count_outcome("revive", "killed while it left")
+        self._count_outcome("revive", "started")
         self._faults.scene.trace_action(fault, "membership", f"n{number}, which was removed, is started again")
         self._after(fault.rng.uniform(0.0, 1_000.0), lambda: self._start_removed(fault, number))
 
@@ -419,7 +421,7 @@ class MembershipChanges:
         machine = self._cluster.machines[number]
         if machine.up:
             refused = machine.node is not None and bool(machine.node.read_only_mode.reason)
-            self._count("revive", "refused" if refused else "alone")
+            self._count_outcome("revive", "refused" if refused else "alone")
             self._cluster.kill(number)
 
     def _all_use_newest_ring(self) -> bool:
@@ -440,9 +442,9 @@ class MembershipChanges:
             finished = [member.number for member in ring.members] == [m.number for m in before.after.members]
             same = [member.number for member in before.before.members] == [m.number for m in before.after.members]
             finished = finished and (not same or ring.owners == before.after.owners)
-            self._count(self._kinds.get(before.plan, "change"), "finished" if finished else "aborted")
+            self._count_outcome(self._kinds.get(before.plan, "change"), "finished" if finished else "aborted")
         elif before is None and now is not None:
-            self._count(self._kinds.get(now.plan, "change"), "begun")
+            self._count_outcome(self._kinds.get(now.plan, "change"), "begun")
         members = {member.number: member for member in ring.members}
         for number, member in members.items():
             if number not in cluster.machines:
@@ -485,7 +487,7 @@ class MembershipChanges:
                 self._cluster.observer.on_hint_removed(number, *split_hint_key(stored_key), clock)
         elif hints:
             self.violations.append(Violation("hint", f"n{number} has left the cluster with {len(hints)} hints"))
-        self._count("departure", "in good order")
+        self._count_outcome("departure", "in good order")
 
     # --- disturbances ---
 
@@ -525,7 +527,7 @@ class MembershipChanges:
         if self._running:
             self._faults.processes.inject_at(number, how, fault)
 
-    def _count(self, kind: str, outcome: str) -> None:
+    def _count_outcome(self, kind: str, outcome: str) -> None:
         name = f"membership: {kind} {outcome}"
         self.counts[name] = self.counts.get(name, 0) + 1
 

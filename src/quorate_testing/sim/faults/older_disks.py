@@ -40,7 +40,7 @@ class OlderDisks:
             self._fault_context.cluster.kill(number)
         machine.disk.detached = False
 
-    def _start(self, number: int) -> None:
+    def _start_node(self, number: int) -> None:
         machine = self._fault_context.cluster.machines[number]
         if not machine.up and not machine.held and not machine.is_removed:
             self._fault_context.cluster.start(number)
@@ -56,7 +56,7 @@ class OlderDisks:
             cluster.stop(number)
         picture, days_ms = cluster.machines[number].disk.take_snapshot(), cluster.days_ms
         if stopped:
-            self._start(number)
+            self._start_node(number)
 
         def restore() -> None:
             machine = cluster.machines[number]
@@ -75,7 +75,7 @@ class OlderDisks:
             is_declared = bool(self._fault_context.register_names) and not cluster.whole()
             self._restore(number, picture, restarted and not is_declared)
             self._fault_context.trace_action(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
-            self._fault_context.undo_later(away_ms, lambda: self._start(number))
+            self._fault_context.undo_later(away_ms, lambda: self._start_node(number))
 
         self._fault_context.undo_later(after_ms, restore)
         return f"a {'copy' if stopped else 'snapshot'} of n{number}"
@@ -108,7 +108,7 @@ class OlderDisks:
                 return
             for restored, picture in pictures.items():
                 self._restore(restored, picture)
-                self._fault_context.undo_later(away_ms * rng.random(), lambda n=restored: self._start(n))  # type: ignore[misc]
+                self._fault_context.undo_later(away_ms * rng.random(), lambda n=restored: self._start_node(n))  # type: ignore[misc]
             self._fault_context.trace_action(fault, "restored", f"all, to snapshots taken {step_ms:.0f} ms apart")
 
         take()
@@ -156,7 +156,7 @@ class OlderDisks:
             elif machine.up:
                 cluster.kill(number)
             self._fault_context.trace_action(fault, "attached", f"n{number}")
-            self._fault_context.undo_later(away_ms, lambda: self._start(number))
+            self._fault_context.undo_later(away_ms, lambda: self._start_node(number))
 
         self._fault_context.undo_later(lasts_ms, attach)
         return f"n{number}"

@@ -68,9 +68,11 @@ class BadBlock:
         self.space = space
         self.keys = keys
         self.writes_until_merge = writes_until_merge
+        """Number of writes that succeed before a compaction reaches the block and fails."""
         self.shadowed: set[bytes] = set()
         """Keys that were written after the block went bad. A get finds them before it reaches the block."""
         self.found_by = ""
+        """The operation that first hit the block, such as "a scan". Empty if none has."""
 
     def error(self, by: str) -> DamagedBlock:
         self.found_by = self.found_by or by

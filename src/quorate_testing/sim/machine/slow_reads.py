@@ -48,12 +48,12 @@ class SlowReads:
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         def on_read() -> None:
-            self._cache(row)
+            self._add_to_cache(row)
             done(row)
 
         self._scheduler.call_later(self._read_ms * (0.25 + 1.5 * self._rng.random()), on_read)
 
-    def _cache(self, row: Row) -> None:
+    def _add_to_cache(self, row: Row) -> None:
         if self._read_ms:
             self._cached[row] = None
             if len(self._cached) > self._rows_max:
@@ -63,17 +63,18 @@ class SlowReads:
         if self.is_cold(row):
             self.waited_ms += self._read_ms
             self.on_blocked(row)
-            self._cache(row)
+            self._add_to_cache(row)
 
     def on_write(self, batch: Sequence[WriteOperation]) -> None:
         for space, key, _ in batch if self._read_ms else ():
-            self._cache((space, key))
+            self._add_to_cache((space, key))
 
     def scanned(self, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the `pairs` of a scan, caching each row and adding up the time spent waiting for the disk."""
         cold = 0
         for pair in pairs:
             if self.is_cold(row := (space, pair[0])):
                 self.waited_ms += 0 if cold % ROWS_PER_BLOCK else self._read_ms
                 cold += 1
-                self._cache(row)
+                self._add_to_cache(row)
             yield pair

@@ -33,6 +33,8 @@ _OLD_SESSIONS: Final = (
 
 
 class CartScript(NamedTuple):
+    """The commands to send before, during and after a partition, with their expected replies."""
+
     before: Steps
     on_the_small_side: Steps
     afterwards: Steps

@@ -78,6 +78,8 @@ class KeyUnderTest:
 
 
 class Clients:
+    """The clients of the mixed workload."""
+
     def __init__(self, cluster: Cluster, trace: Trace, options: SimOptions) -> None:
         self._options = options
         self._cluster = cluster

@@ -19,11 +19,14 @@ _VALUE: Final = "v"
 
 
 class Move(NamedTuple):
+    """A RENAME or SMOVE from one key to another."""
+
     source: str
     target: str
     is_member: bool
+    """True to move a set member with SMOVE, and False to move a string with RENAME."""
 
-    def creation(self) -> Words:
+    def create_command(self) -> Words:
         return ("SADD", self.source, _VALUE) if self.is_member else ("SET", self.source, _VALUE, "EX", "86400")
 
     def command(self) -> Words:

@@ -40,6 +40,8 @@ class Stuck(Exception):
 
 
 class Operator:
+    """A simulated operator, who retries each request until it succeeds."""
+
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._candidates = Candidates(cluster.layout)
@@ -174,7 +176,7 @@ class Operator:
             elif 2 * len(lost) >= len(cluster.ring.members):
                 node.force([member.name for member in lost], reply, remedy=ACCEPT_PARTIAL_TRANSACTIONS)
             else:
-                _commit(
+                _plan_and_commit(
                     node,
                     MembershipChange("leave", region=region, stopped=True, remedy=ACCEPT_PARTIAL_TRANSACTIONS),
                     reply,
@@ -183,14 +185,14 @@ class Operator:
         self.order(remove)
 
     def add_region(self, region: str, size: int) -> None:
-        names = [self._candidates.another(region) for _ in range(size)]
+        names = [self._candidates.create_candidate(region) for _ in range(size)]
 
         def join(node: Node, reply: Reply) -> None:
             if any(member.region == region for member in self._cluster.ring.members):
                 reply(Admin({}))
             else:
                 self._candidates.introduce(node, names)
-                _commit(node, MembershipChange("join", region=region), reply)
+                _plan_and_commit(node, MembershipChange("join", region=region), reply)
 
         self.order(join)
 
@@ -199,14 +201,14 @@ class Operator:
         for member in ring.members:
             if member.number not in cluster.machines:
                 cluster.add(member, cluster.rings.newest.value)
-                cluster.loop.after_ms(5, lambda number=member.number: self._start(number))  # type: ignore[misc]
+                cluster.loop.after_ms(5, lambda number=member.number: self._start_node(number))  # type: ignore[misc]
 
-    def _start(self, number: int) -> None:
+    def _start_node(self, number: int) -> None:
         if not self._cluster.machines[number].up:
             self._cluster.start(number)
 
 
-def _commit(node: Node, change: MembershipChange, reply: Reply) -> None:
+def _plan_and_commit(node: Node, change: MembershipChange, reply: Reply) -> None:
     def planned(plan: Admin | Failure) -> None:
         if isinstance(plan, Failure):
             reply(plan)

@@ -41,15 +41,15 @@ class Connection(asyncio.Transport):
         self._reader = hiredis.Reader(notEnoughData=Ellipsis, encoding="utf-8")
         self._replies: list[Any] = []
         self._awaited = 0
-        self._answer: Callable[[list[Any]], None] | None = None
+        self._on_replies: Callable[[list[Any]], None] | None = None
         self.open = True
         self._protocol = server.connect()
         self._protocol.connection_made(self)
 
     def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None]) -> None:
         """Send a pipeline. `answer` gets one reply for each command, or `UNKNOWN` if the connection ends first."""
-        assert self._process is not None and self._answer is None
-        self._answer, self._awaited, self._replies = answer, len(pipeline), []
+        assert self._process is not None and self._on_replies is None
+        self._on_replies, self._awaited, self._replies = answer, len(pipeline), []
         data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
         self._process.call_soon(lambda: self._protocol.data_received(data))
         if not self.open:
@@ -65,15 +65,15 @@ class Connection(asyncio.Transport):
         while (reply := self._reader.gets()) is not Ellipsis:
             self._replies.append(reply)
         if len(self._replies) >= self._awaited:
-            self._finish()
+            self._deliver_replies()
 
     def close(self) -> None:
         self.open = False
         self._replies += [UNKNOWN] * (self._awaited - len(self._replies))
-        self._finish()
+        self._deliver_replies()
 
-    def _finish(self) -> None:
-        answer, replies, self._answer = self._answer, self._replies, None
+    def _deliver_replies(self) -> None:
+        answer, replies, self._on_replies = self._on_replies, self._replies, None
         if answer is not None:
             self._cluster.loop.after_ms(0.01, lambda: answer(replies))
 

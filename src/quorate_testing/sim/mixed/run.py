@@ -58,6 +58,7 @@ FAULTS: Final = (
 RACING_WRITES_MAX: Final = 4
 """Maximum number of concurrent writes to one key in one round."""
 SIZES: Final = ((3,), (3,), (4,), (5,))
+"""Possible numbers of nodes in a cluster with one region."""
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
 HISTORY_SHOWN: Final = 14
@@ -87,7 +88,7 @@ class MixedSimulation:
         regions = REGIONS[: len(cluster.layout.regions)]
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
-        self._subjects = [KeyUnderTest(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
+        self._keys_under_test = [KeyUnderTest(self._buckets[n % 2], f"{{k{n}}}") for n in range(options.keys)]
         self._clients = Clients(cluster, self.trace, options)
         self._operator = Operator(cluster)
         stakes = WorkloadData(History(), dict, [], lambda rng: rng.choice(self.names()))
@@ -144,7 +145,7 @@ class MixedSimulation:
 
     def names(self) -> list[tuple[bytes, bytes]]:
         """(bucket, key) of the keys that clients use."""
-        return [(subject.bucket.name.encode(), subject.tag.encode()) for subject in self._subjects]
+        return [(subject.bucket.name.encode(), subject.tag.encode()) for subject in self._keys_under_test]
 
     def all_violations(self) -> list[Violation]:
         return self.cluster.rings.violations + self._violations
@@ -171,7 +172,7 @@ class MixedSimulation:
             where = " < ".join(f"{frame.name}:{frame.lineno}" for frame in reversed(frames[-4:]))
             self._violations.append(Violation("exception", f"{type(error).__name__}: {error} ({where})"))
         else:
-            for subject in self._subjects:
+            for subject in self._keys_under_test:
                 self._run_checks(subject)
             self._check_pages()
         return Outcome(
@@ -185,7 +186,7 @@ class MixedSimulation:
             violations=self.all_violations(),
             reached=self._reached_counts,
             occurred=list(self._fault_context.injected_names),
-            pairs=count_pairs(subject.features for subject in self._subjects),
+            pairs=count_pairs(subject.features for subject in self._keys_under_test),
         )
 
     def _run_checks(self, subject: KeyUnderTest) -> None:
@@ -240,10 +241,10 @@ class MixedSimulation:
         flush = self._draw_action(f"x{number}", "flush", 0.3)
         if flush:
             self._flush(flush.rng)
-        for place, subject in enumerate(self._subjects if not flush else ()):
+        for place, subject in enumerate(self._keys_under_test if not flush else ()):
             self._start_clients(f"k{100 * number + place}", subject)
-        self._wait(lambda: not self._busy, "a request was never answered")
-        self._wait(lambda: not self._outage_left_ms(), "an outage never ended")
+        self._wait_until(lambda: not self._busy, "a request was never answered")
+        self._wait_until(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
         clients.round += 2  # Skip a round number, for the end of a bucket's conversion.
@@ -255,10 +256,10 @@ class MixedSimulation:
     def _prepare_expiry(self, number: int) -> None:
         """Give some keys a TTL that all replicas have stored, and that ends during the round."""
         if act := self._draw_action(f"e{number}", "expire", 0.35):
-            for subject in self._subjects:
+            for subject in self._keys_under_test:
                 requests = self._traffic_for(subject, act.rng).about_to_expire()
                 self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
-            self._wait(lambda: not self._busy, "a request was never answered")
+            self._wait_until(lambda: not self._busy, "a request was never answered")
             self._settle()
 
     def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
@@ -273,7 +274,7 @@ class MixedSimulation:
         return act
 
     def _record_feature_use(self, feature: str, bucket: Bucket | None = None) -> None:
-        for subject in self._subjects:
+        for subject in self._keys_under_test:
             if bucket is None or subject.bucket is bucket:
                 subject.features.add(feature)
 
@@ -295,12 +296,14 @@ class MixedSimulation:
             self._lose_region(act.rng.choice(regions), number)
 
     def _lose_region(self, region: str, number: int) -> None:
-        lost = [subject for subject in self._subjects if subject.bucket.regions == (region,)]
+        lost = [subject for subject in self._keys_under_test if subject.bucket.regions == (region,)]
         self._settle(decided_too=True)
         # The region's data must stay lost, so discard the backups and wait until former replicas in other regions have
         # deleted their copies.
         self._backups.clear()
-        self._wait(lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies")
+        self._wait_until(
+            lambda: all(map(self._is_only_on_replicas, lost)), "former replicas did not delete their copies"
+        )
         moves = self._begin_last_moves(region, number)
         self._lost_region = region
         self._operator.lose_region(region)
@@ -323,8 +326,8 @@ class MixedSimulation:
             return {}
         rng, cluster = act.rng, self.cluster
         moves = draw_moves(rng, [*self._buckets, Bucket(TWINS, ("none",))], region, number)
-        created = [self._call(self._any_node(rng), [move.creation()]) for move in moves]
-        self._wait(lambda: all(created), "a request was never answered")
+        created = [self._call(self._any_node(rng), [move.create_command()]) for move in moves]
+        self._wait_until(lambda: all(created), "a request was never answered")
         moves = [move for move, replies in zip(moves, created, strict=True) if replies[0] in ("OK", 1)]
         self._wait_for_replicas(moves)
         for (source, target), link in cluster.network.links.items():
@@ -338,18 +341,18 @@ class MixedSimulation:
 
     def _check_last_moves(self, moves: dict[Move, list[Any]]) -> None:
         rng = self._streams.stream("last moves")
-        self._wait(lambda: all(moves.values()), "a move was never answered")
+        self._wait_until(lambda: all(moves.values()), "a move was never answered")
         self._wait_for_replicas(list(moves))
         for move, (reply,) in moves.items():
             found = self._call(self._any_node(rng), move.reads())
-            self._wait(partial(bool, found), "a read was never answered")
+            self._wait_until(partial(bool, found), "a read was never answered")
             self._reached_counts[LAST_MOVES] = self._reached_counts.get(LAST_MOVES, 0) + 1
             if problem := move.problem(reply, found):
                 self._violations.append(Violation("model", problem))
 
     def _wait_for_replicas(self, moves: list[Move]) -> None:
         names = [name for move in moves for name in move.names()]
-        self._wait(lambda: all(map(self._replicas_agree, names)), "the replicas never converged")
+        self._wait_until(lambda: all(map(self._replicas_agree, names)), "the replicas never converged")
 
     def _call(self, number: int, pipeline: list[Words]) -> list[Any]:
         """Send commands that are not part of any key's history. Their replies are later appended to the returned
@@ -377,7 +380,7 @@ class MixedSimulation:
         for source, target in cluster.network.links:
             if (source in side) != (target in side):
                 cluster.network.block(source, target)
-        self._wait(
+        self._wait_until(
             lambda: all(self._usable_peers(one) == set(side) - {one} for one in side),
             "a network partition was never detected",
         )
@@ -396,7 +399,7 @@ class MixedSimulation:
         """Send each command to any of these nodes, and compare its reply."""
         for words, expected in steps:
             replies = self._call(rng.choice(numbers), [words])
-            self._wait(partial(bool, replies), "a request was never answered")
+            self._wait_until(partial(bool, replies), "a request was never answered")
             reply = as_in_model(words, replies[0])
             if reply != expected:
                 self._violations.append(
@@ -445,7 +448,7 @@ class MixedSimulation:
         self._operator.convert(bucket.name, kind)
         self._record_feature_use("conversion", bucket)
         now_us = self.loop.now_us
-        for subject in self._subjects:
+        for subject in self._keys_under_test:
             if subject.bucket is bucket:
                 told, after = f"{now_us / 1000:.1f} conflicts={kind}", self._clients.round + 1
                 subject.history.append(Operation(((KEEP_LATEST, KEY),), [], round=after, told=told))
@@ -641,7 +644,7 @@ class MixedSimulation:
 
         def send() -> None:
             if number := self._any_node(rng):
-                self._clients.flush(number, self._subjects, done)
+                self._clients.flush(number, self._keys_under_test, done)
             else:
                 done()
 
@@ -649,16 +652,16 @@ class MixedSimulation:
         self.loop.after_ms(rng.choice(PAUSES_MS), send)
 
     def _read_everywhere(self, rng: SeededRng) -> None:
-        for subject in self._subjects:
+        for subject in self._keys_under_test:
             for region in regions_of(self.cluster.ring):
                 self._start_client(
                     subject, iter([Request((FULL_READ,))]), region, SeededRng(rng.below(1 << 31)), (0.0,)
                 )
-        self._wait(lambda: not self._busy, "a read was never answered")
+        self._wait_until(lambda: not self._busy, "a read was never answered")
 
     # Waiting.
 
-    def _wait(self, condition: Callable[[], bool], problem: str) -> None:
+    def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
         limit_us, step_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS, 5_000
         while not condition():
             if self.loop.now_us > limit_us:
@@ -670,16 +673,20 @@ class MixedSimulation:
         """Wait until the cluster is healthy, no operator's change is in progress, and all replicas are equal."""
         cluster, operator = self.cluster, self._operator
         try:
-            self._wait(lambda: not operator.pending, "an operator's change did not finish")
+            self._wait_until(lambda: not operator.pending, "an operator's change did not finish")
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {operator.last_failure}") from None
-        self._wait(self._is_steady, "the cluster did not settle")
+        self._wait_until(self._is_steady, "the cluster did not settle")
         names = [(bucket, key) for bucket, key in self.names()]
         if decided_too:
             names += [(TWINS.encode(), key) for _, key in names]
         else:
-            names = [name for name, one in zip(names, self._subjects, strict=True) if one.bucket.conflicts != ("none",)]
-        self._wait(
+            names = [
+                name
+                for name, one in zip(names, self._keys_under_test, strict=True)
+                if one.bucket.conflicts != ("none",)
+            ]
+        self._wait_until(
             lambda: not cluster.copies.hint_counts() and all(map(self._replicas_agree, names)),
             "hints were not delivered, or replicas did not converge",
         )

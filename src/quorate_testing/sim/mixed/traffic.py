@@ -29,6 +29,8 @@ _READS: Final = {
 
 
 class Request(NamedTuple):
+    """The commands that a client sends together, and the features that they use."""
+
     commands: tuple[Command, ...]
     features: tuple[str, ...] = ()
     wrapper: str = ""
@@ -71,7 +73,7 @@ class Traffic:
         rng = self._rng
         feature = rng.choice(("rename", "multi", "script", "context", "", "", "", ""))
         if feature not in self._features:
-            command, features = self._command()
+            command, features = self._draw_command()
             return [Request((command,), features)]
         if feature == "context":
             return self._with_context()
@@ -89,7 +91,7 @@ class Traffic:
         return [Request(((name, KEY, *arguments),), (self._type,)), Request((expire,), ("expire",))]
 
     def append(self) -> Request:
-        return Request((("APPEND", KEY, self._text()),), ("string", "race"))
+        return Request((("APPEND", KEY, self._unique_value()),), ("string", "race"))
 
     def renewal_and_put(self) -> tuple[list[Request], Request, Request]:
         """Return the requests that make the key a counter, and then a TTL change and a put that will race."""
@@ -100,7 +102,7 @@ class Traffic:
 
     def late_repeat(self, others: int) -> list[Request]:
         """Return a put, `others` further puts, and then a retry of the first put with the same operation id."""
-        puts = [("KV.PUT", KEY, self._text(), "OP", str(next(self._numbers))) for _ in range(1 + others)]
+        puts = [("KV.PUT", KEY, self._unique_value(), "OP", str(next(self._numbers))) for _ in range(1 + others)]
         return [Request((put,), ("repeat", "string")) for put in (*puts, puts[0])]
 
     def repeat_after_increment(self) -> list[Request]:
@@ -111,9 +113,11 @@ class Traffic:
 
     def _with_context(self) -> list[Request]:
         context = f"@{next(self._numbers)}"
-        put = ("KV.PUT", KEY, self._text(), "CTX", context)
+        put = ("KV.PUT", KEY, self._unique_value(), "CTX", context)
         delete = ("KV.DEL", KEY, "CTX", context)
-        writes = self._rng.choice(((put,), (put,), (delete,), (put, delete), (put, (*put[:2], self._text(), *put[3:]))))
+        writes = self._rng.choice(
+            ((put,), (put,), (delete,), (put, delete), (put, (*put[:2], self._unique_value(), *put[3:])))
+        )
         return [Request((command,), ("context",)) for command in ((*FULL_READ, context), *writes)]
 
     def _move(self, alone: bool) -> list[Request]:
@@ -126,10 +130,10 @@ class Traffic:
         """Draw a command for a script or MULTI. Scripts cannot call the KV commands, and MULTI does not isolate
         them.
         """
-        command, features = self._command()
+        command, features = self._draw_command()
         return (("EXISTS", KEY), ()) if command[0].startswith("KV.") else (command, features)
 
-    def _command(self) -> tuple[Command, tuple[str, ...]]:
+    def _draw_command(self) -> tuple[Command, tuple[str, ...]]:
         rng, features = self._rng, self._features
         type = self._type if rng.chance(0.93) else rng.choice(self._types)
         if "expire" in features and rng.chance(0.3):
@@ -149,22 +153,26 @@ class Traffic:
     def _change(self, type: str) -> Command:
         name, amount = self._rng.choice(_NAMES), self._amount()
         choices: dict[str, tuple[Command, ...]] = {
-            "string": (("SET", self._text()), ("APPEND", self._text()), ("KV.PUT", self._text(), "TYPE", "text/csv")),
+            "string": (
+                ("SET", self._unique_value()),
+                ("APPEND", self._unique_value()),
+                ("KV.PUT", self._unique_value(), "TYPE", "text/csv"),
+            ),
             "counter": (("INCRBY", amount),),
             "hash": (("HSET", name, amount), ("HINCRBY", name, amount), ("HINCRBY", name, amount)),
-            "set": (("SADD", name), ("SADD", self._text())),
+            "set": (("SADD", name), ("SADD", self._unique_value())),
             "zset": (("ZADD", amount, name), ("ZINCRBY", amount, name), ("ZINCRBY", amount, name)),
             "hyperloglog": (("PFADD", name),),
-            "list": (("RPUSH", self._text()), ("RPUSH", self._text()), ("LPOP",)),
+            "list": (("RPUSH", self._unique_value()), ("RPUSH", self._unique_value()), ("LPOP",)),
         }
         return self._rng.choice(choices[type])
 
     def _reset(self, type: str) -> Command:
         name, amount = self._rng.choice(_NAMES), self._amount()
         choices: dict[str, tuple[Command, ...]] = {
-            "string": (("GETSET", self._text()), ("GETDEL",)),
+            "string": (("GETSET", self._unique_value()), ("GETDEL",)),
             "counter": (("SET", amount), ("GETSET", amount), ("GETDEL",), ("KV.PUT", amount)),
-            "hash": (("HDEL", name), ("HDEL", name), ("HSET", name, self._text())),
+            "hash": (("HDEL", name), ("HDEL", name), ("HSET", name, self._unique_value())),
             "set": (("SREM", name), ("SREM", name)),
             "zset": (("ZREM", name), ("ZREM", name)),
         }
@@ -176,13 +184,13 @@ class Traffic:
         choices: list[Command] = [("PEXPIRE", time), ("PEXPIRE", time), ("PERSIST",)]
         choices.append(("PEXPIREAT", str(self._now_ms + int(time) + rng.below(1_000))))
         if type in ("string", "counter"):
-            value = self._text() if type == "string" else self._amount()
+            value = self._unique_value() if type == "string" else self._amount()
             choices += [("SET", value, "PX", time), ("SET", value, "KEEPTTL")]
             choices.append(rng.choice((("GETEX", "PX", time), ("GETEX", "PERSIST"))))
             choices.append(("KV.PUT", value, "TTL", rng.choice(("0", "1"))))
         return rng.choice(choices)
 
-    def _text(self) -> str:
+    def _unique_value(self) -> str:
         return f"v{next(self._numbers)}"
 
     def _amount(self) -> str:

@@ -56,7 +56,14 @@ def run(step: Step, command: Command) -> object:
     """
     name, key, *arguments = command
     try:
-        for run_group in (_strings, _collections, _lists, _lifetimes, _keys, _contexts):
+        for run_group in (
+            _run_string_command,
+            _run_collection_command,
+            _run_list_command,
+            _run_ttl_command,
+            _run_key_command,
+            _run_context_command,
+        ):
             if name in _NAMES[run_group.__name__]:
                 return run_group(step, Key(step, key), [name, *arguments])
     except Refused as refused:
@@ -65,15 +72,15 @@ def run(step: Step, command: Command) -> object:
 
 
 _NAMES: Final = {
-    "_strings": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
-    "_collections": (
+    "_run_string_command": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
+    "_run_collection_command": (
         *("HSET", "HINCRBY", "HDEL", "HGET", "SADD", "SREM", "SCARD"),
         *("ZADD", "ZINCRBY", "ZREM", "ZSCORE", "PFADD", "PFCOUNT"),
     ),
-    "_lists": ("RPUSH", "LPOP"),
-    "_lifetimes": ("PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX", "PEXPIRETIME"),
-    "_keys": ("DEL", "EXISTS", "COPY", "RENAME"),
-    "_contexts": ("KV.GET", "KV.RANGE", "KV.PUT", "KV.DEL", "WATCH"),
+    "_run_list_command": ("RPUSH", "LPOP"),
+    "_run_ttl_command": ("PEXPIRE", "PEXPIREAT", "PERSIST", "GETEX", "PEXPIRETIME"),
+    "_run_key_command": ("DEL", "EXISTS", "COPY", "RENAME"),
+    "_run_context_command": ("KV.GET", "KV.RANGE", "KV.PUT", "KV.DEL", "WATCH"),
 }
 
 
@@ -120,7 +127,7 @@ def _exchange(step: Step, key: Key, value: str) -> str | None:
     return old
 
 
-def _strings(step: Step, key: Key, words: list[str]) -> object:
+def _run_string_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["GET"]:
             return key.get(STRING)
@@ -186,7 +193,7 @@ def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
     return int(old is None)
 
 
-def _collections(step: Step, key: Key, words: list[str]) -> object:
+def _run_collection_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["HSET", name, value]:
             return _assign(step, key, HASH, name, value)
@@ -215,7 +222,7 @@ def _collections(step: Step, key: Key, words: list[str]) -> object:
     raise ValueError(words)
 
 
-def _lists(step: Step, key: Key, words: list[str]) -> object:
+def _run_list_command(step: Step, key: Key, words: list[str]) -> object:
     key.expect(LIST)
     old: tuple[str, ...] = key.facts()[0].value if key.type else ()
     new = (*old, words[1]) if words[0] == "RPUSH" else old[1:]
@@ -228,7 +235,7 @@ def _lists(step: Step, key: Key, words: list[str]) -> object:
     return len(new) if words[0] == "RPUSH" else old[0]
 
 
-def _lifetimes(step: Step, key: Key, words: list[str]) -> object:
+def _run_ttl_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["PEXPIRETIME"]:
             return -2 if not key.type else -1 if key.end == NEVER else key.end
@@ -268,7 +275,7 @@ def _holds(condition: str, key: Key, end: Moment) -> bool:
     return key.end.is_before(end, key.choose) == (condition == "GT")
 
 
-def _keys(step: Step, key: Key, words: list[str]) -> object:
+def _run_key_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["EXISTS"]:
             return int(bool(key.type))
@@ -337,7 +344,7 @@ def _copy(step: Step, source: Key, target: Key) -> bool:
     return bool(source.type)
 
 
-def _contexts(step: Step, key: Key, words: list[str]) -> object:
+def _run_context_command(step: Step, key: Key, words: list[str]) -> object:
     """Run the commands that use contexts.
 
     Contexts have symbolic names, such as `@7`. `KV.GET key @7` and `WATCH key @7` record a context under that name.
@@ -347,17 +354,17 @@ def _contexts(step: Step, key: Key, words: list[str]) -> object:
             for name in names:
                 seen = frozenset(key.all), _visible(key)
                 step.facts.add(Fact(step.write, "", CONTEXT, name, seen, "", LONG_AGO))
-            return "OK" if command == "WATCH" else _rows(step, key)
+            return "OK" if command == "WATCH" else _sibling_rows(step, key)
         case ["KV.PUT" | "KV.DEL" as command, *arguments]:
             value = arguments.pop(0) if command == "KV.PUT" else ""
             options = dict(zip(arguments[::2], arguments[1::2], strict=True))
             if "CTX" in options and step.conflicts == "none" and not is_unchanged(step, key, options["CTX"], True):
-                return _rows(step, key)
+                return _sibling_rows(step, key)
             if "CTX" in options and step.conflicts == "siblings":
                 key.clear(_covered_facts(step, key, options["CTX"]).__contains__)
             elif "CTX" in options and step.conflicts == "lww" and key.choose.maybe():
                 puts = {fact.write for fact in key.all if is_text(fact)}
-                read = _read(step, key, options["CTX"])
+                read = _facts_read_by_context(step, key, options["CTX"])
                 key.clear(lambda fact: fact.write in puts or fact in read)
             else:
                 key.clear()
@@ -379,7 +386,7 @@ def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
 
 
-def _read(step: Step, key: Key, name: str) -> frozenset[Fact]:
+def _facts_read_by_context(step: Step, key: Key, name: str) -> frozenset[Fact]:
     """Return the facts that a context covers. It may omit expired ones, because another replica may have extended
     their TTL.
     """
@@ -392,7 +399,7 @@ def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
     had `conflicts=none`, where every change is a new version."""
     seen = _context(step, name)[0]
     rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
-    return frozenset() if rewritten and key.choose.maybe() else _read(step, key, name)
+    return frozenset() if rewritten and key.choose.maybe() else _facts_read_by_context(step, key, name)
 
 
 def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = False) -> bool:
@@ -404,7 +411,7 @@ def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = Fa
     return (seen == _visible(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
 
 
-def _rows(step: Step, key: Key) -> list[Row]:
+def _sibling_rows(step: Step, key: Key) -> list[Row]:
     if not key.type:
         return []
     if key.type != STRING:

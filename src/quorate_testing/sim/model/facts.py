@@ -52,6 +52,8 @@ FROM_COMMAND: Final = 2
 
 
 class Expiry(NamedTuple):
+    """A key's lifetime: when it ends, and which write set it."""
+
     since: Moment
     """When the value that this lifetime applies to was created."""
     end: Moment
@@ -67,6 +69,8 @@ class Expiry(NamedTuple):
 
 
 class Fact(NamedTuple):
+    """One part of a key's state that a write has added: a value, an element, an increment or a lifetime."""
+
     write: int
     key: str
     type: str

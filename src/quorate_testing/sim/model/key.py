@@ -65,12 +65,16 @@ class Step:
 
 
 class Key:
+    """One key's facts as a command sees them, with the operations that read and change them."""
+
     def __init__(self, step: Step, name: str) -> None:
         self._step = step
         self.name = name
         self.choose = choose = step.choose
         self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
+        """All of the key's facts, including expired ones."""
         self.live = self._without_expired_siblings(unexpired(self._without_stray_lifetimes(), step.now, choose))
+        """The key's facts that have not expired."""
         # Try the most recently changed type first. It is the likely one, and a wrong guess makes the search expensive.
         types = list(dict.fromkeys([fact.type for fact in reversed(self.live) if fact.type != LIFETIME]))
         self.type = choose.one_of(types) if types else ""
@@ -101,6 +105,7 @@ class Key:
 
     @property
     def end(self) -> Moment:
+        """The key's expiry, or `NEVER`."""
         return self.lifetime.end if self.lifetime else NEVER
 
     @property
@@ -109,6 +114,7 @@ class Key:
         return self.lifetime.end if self.lifetime and self.lifetime.own else None
 
     def expect(self, type: str) -> None:
+        """Refuse the command with WRONGTYPE if the key has another type."""
         if self.type not in ("", type):
             raise Refused("WRONGTYPE")
 

@@ -143,6 +143,8 @@ class Operation:
 
 
 class Verdict(NamedTuple):
+    """The result of a search for an explanation."""
+
     complete: bool
     """False if the search gave up."""
     unexplained: Operation | None = None
@@ -187,7 +189,7 @@ def _replaces_all(operation: Operation) -> bool:
 def explain(history: Sequence[Operation]) -> Verdict:
     """Search for an explanation of one key's history, and return whether the model allows it."""
     history = [one for one in history if not (one.replies == [NO_TOTALS] and _may_lack_totals(one, history))]
-    parts = [part for operation in history for part in _parts(operation, history)]
+    parts = [part for operation in history for part in _split_into_steps(operation, history)]
     verdict = _Search(parts).verdict()
     if verdict.unexplained is None:
         return verdict
@@ -278,7 +280,7 @@ def _replaces_what_it_read(write: Operation) -> bool:
     return has_found and write.commands[0][0] in ("DEL", *_LIFETIME_COMMANDS)
 
 
-def _parts(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
+def _split_into_steps(operation: Operation, history: Sequence[Operation]) -> list[Operation]:
     """Split an operation into its steps. In an always-writable bucket, other writes can come between the two steps of
     some commands.
 
@@ -366,9 +368,11 @@ class _Search:
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
         # The rounds that have a write with a context. Such a write is concurrent with everything after its read, even
         # with writes from before a change of `conflicts`.
-        self._contexts = {one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus}
+        self._rounds_with_contexts = {
+            one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus
+        }
         self._failed: set[tuple[int, State, _Recent, bool]] = set()
-        self._steps = self._reached = 0
+        self._steps = self._best_progress = 0
         self._restarts: dict[int, int] = {}
         self._longest_explanation: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
@@ -376,7 +380,7 @@ class _Search:
         """Run the search. One wrong guess can cost more than many restarts, so the search restarts when it is stuck,
         and remembers its dead ends."""
         for attempt in range(ATTEMPTS_MAX):
-            self._steps = self._reached = 0
+            self._steps = self._best_progress = 0
             try:
                 if self._extend(0, State(), ()):
                     return Verdict(True)
@@ -415,8 +419,8 @@ class _Search:
         if (done, common, recent, serial) in self._failed:
             return False
         progress = (done & self._known_mask).bit_count()
-        if progress > self._reached:
-            self._reached, self._steps = progress, 0
+        if progress > self._best_progress:
+            self._best_progress, self._steps = progress, 0
         if progress > self._longest_explanation[0] and self._history[ready[0]].known:
             self._longest_explanation = progress, ready[0], common, recent
         if not serial and round in self._restarts and self._extend(done, common, recent, round):
@@ -590,7 +594,7 @@ class _Search:
             conflicts=choose.one_of(operation.conflicts),
             had_conditions="none" in operation.conflicts,
             ttls_ms=operation.ttls_ms,
-            alone=alone and operation.round not in self._contexts,
+            alone=alone and operation.round not in self._rounds_with_contexts,
             unfinished=not operation.known,
             is_transaction=operation.uses_consensus,
             inherits=bool(self._inherit >> number & 1),

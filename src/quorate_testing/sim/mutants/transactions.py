@@ -29,6 +29,7 @@ _options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=
 """Creates options with five nodes. These form several replica groups, so most transactions use intents."""
 NO_OTHER_FAULTS: Final = _options(seconds=0.5, faults=())
 TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
+"""Options for bank transfers under contention, without faults."""
 KILLED: Final = _options(seconds=2, faults=("kill",))
 PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
 STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))

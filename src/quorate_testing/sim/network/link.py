@@ -53,10 +53,10 @@ class Link:
         self.delay_min_ms = min_ms
         self.delay_mean_ms = mean_ms
 
-    def loses(self) -> bool:
+    def loses_frame(self) -> bool:
         return self.loss > 0.0 and self._rng.chance(self.loss)
 
-    def duplicates(self) -> bool:
+    def duplicates_frame(self) -> bool:
         return self.duplication > 0.0 and self._rng.chance(self.duplication)
 
     def arrival_us(self, now_us: int) -> int:

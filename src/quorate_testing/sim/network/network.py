@@ -81,7 +81,7 @@ class Network:
         """Return the transport of the current or latest process of `member`."""
         return self._transports[member]
 
-    def wants_peers(self, member: int) -> None:
+    def connect_to_peers(self, member: int) -> None:
         """Start connecting `member` to the peers that its transport now lists, if their machines exist."""
         peers = self._transports[member].peers
         for peer, transport in self._transports.items():
@@ -145,13 +145,13 @@ class Network:
         sent_ms = self._transports[source].clock.monotonic_ms()
         if link.blocked:
             link.hold(connection, frame, sent_ms)
-        elif link.loses():
+        elif link.loses_frame():
             self._trace.event(
                 self._loop.now_us, target, KIND_LOST, frame, lambda: f"n{source} → n{target}  LOST {_describe(frame)}"
             )
         else:
             self._schedule_delivery(connection, source, target, frame, sent_ms)
-            if link.duplicates():
+            if link.duplicates_frame():
                 # Count the duplicate as a sent frame, so that the sender's and the receiver's counts agree.
                 self._transports[source].sent[target] += 1
                 self._schedule_delivery(connection, source, target, frame, sent_ms)
@@ -229,7 +229,7 @@ class Network:
         for member, peer in ((low, high), (high, low)):
             self._loop.at(
                 self._loop.now_us,
-                lambda member=member, peer=peer: self._open(connection, member, peer),  # type: ignore[misc]
+                lambda member=member, peer=peer: self._open_connection(connection, member, peer),  # type: ignore[misc]
                 connection.transports[member].process,
             )
 
@@ -270,7 +270,7 @@ class Network:
                 assert handler is not None
                 self._loop.at(self._loop.now_us, lambda h=handler, r=reason: h.on_removed(r), refused.process)  # type: ignore[misc]
 
-    def _open(self, connection: Connection, member: int, peer: int) -> None:
+    def _open_connection(self, connection: Connection, member: int, peer: int) -> None:
         if connection.state[member] == CLOSED:
             return
         connection.state[member] = OPEN

@@ -27,7 +27,7 @@ class Connection:
     """A connection between two processes. Each side opens and closes independently, and is indexed by its member
     number in `state` and `transports`."""
 
-    __slots__ = ("_ages", "heard_ms", "state", "transports")
+    __slots__ = ("_frame_ages", "heard_ms", "state", "transports")
 
     def __init__(self, transports: dict[int, SimTransport]) -> None:
         assert len(transports) == 2
@@ -35,7 +35,7 @@ class Connection:
         self.state = dict.fromkeys(transports, OPENING)
         self.heard_ms = {number: transport.clock.monotonic_ms() for number, transport in transports.items()}
         """When each side last received a frame, by its own monotonic clock."""
-        self._ages = {number: FrameAge() for number in transports}
+        self._frame_ages = {number: FrameAge() for number in transports}
 
     def is_open_between(self, first: SimTransport, second: SimTransport) -> bool:
         """True if the connection joins exactly these two processes, and neither side has closed it."""
@@ -48,7 +48,7 @@ class Connection:
         `sent_ms` is by the sender's clock, and `received_ms` by the receiver's.
         """
         self.heard_ms[receiver] = received_ms
-        return self._ages[receiver].of(sent_ms, received_ms)
+        return self._frame_ages[receiver].of(sent_ms, received_ms)
 
 
 class Carrier(Protocol):
@@ -56,7 +56,7 @@ class Carrier(Protocol):
 
     on_sent: Callable[[int, PeerMessage], None]
 
-    def wants_peers(self, member: int) -> None: ...
+    def connect_to_peers(self, member: int) -> None: ...
 
     def drop(self, member: int, peer: int) -> None: ...
 
@@ -127,7 +127,7 @@ class SimTransport:
         for number in list(self.connections):
             if not self.admits(number):
                 self._network.drop(self._member, number)
-        self._network.wants_peers(self._member)
+        self._network.connect_to_peers(self._member)
 
     def admits(self, number: int) -> bool:
         """True if the peer with this member number may connect."""

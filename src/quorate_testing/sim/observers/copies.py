@@ -42,7 +42,7 @@ class Copies:
         """
         self._region_of = region_of
         self._disks = disks
-        self._read = read
+        self._read_replicas_of = read
         self._keepers = all_replicas
         self._staying_replicas = staying
         self._synced = synced
@@ -62,7 +62,7 @@ class Copies:
         """
         holders = [member for member in self._disks if covers(self._durable_clock(member, stored_key), dot)]
         if strict:
-            wanted = (self._read if quorum else self._keepers)(stored_key, region)
+            wanted = (self._read_replicas_of if quorum else self._keepers)(stored_key, region)
             return sum(member in wanted for member in holders)
         hinting = [
             member

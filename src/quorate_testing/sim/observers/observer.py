@@ -71,7 +71,7 @@ class Observer:
         if new is None:
             before = readable_record(key, old)
             if tombstones is not None and before is not None:
-                tombstones.shrunk(member, key, before, None)
+                tombstones.check_shrunk_record(member, key, before, None)
             return
         body = unpack(key, new)[2]
         if tombstones is not None and key in tombstones.clocks:
@@ -89,7 +89,7 @@ class Observer:
             for (of_key, dot), learned in self._replaced_in_second_round.items():
                 if of_key == key and covers(after.clock, dot):
                     replaced = join(replaced, learned)
-            tombstones.shrunk(member, key, before, after, replaced)
+            tombstones.check_shrunk_record(member, key, before, after, replaced)
 
     def _on_hint_changed(self, member: int, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Handle the write of a hint, or its removal if `new` is None."""

@@ -93,7 +93,7 @@ class CollectedTombstones:
         """True if everything that `clock` covers was collected."""
         return descends(self.clocks.get(key, {}), clock)
 
-    def shrunk(
+    def check_shrunk_record(
         self, member: int, key: bytes, old: Record, new: Record | None, replaced: VersionVector | None = None
     ) -> None:
         """Check a record that shrank from `old` to `new` with the same clock. `new` is None if it was removed.

@@ -117,7 +117,7 @@ def registers_of(
 def _register(
     key: bytes, writes: list[WriteEntry], reads: list[ReadEntry], observer: Observer, quorum: int
 ) -> list[Operation]:
-    operations = [_write(write, quorum) for write in writes if write.outcome in {OK, UNKNOWN}]
+    operations = [_to_write_operation(write, quorum) for write in writes if write.outcome in {OK, UNKNOWN}]
     number_of = {dot: write.number for write in writes for dot in observer.dots_of(write)}
     dots = observer.dots.get(key, {})
     latest_first = sorted(dots, key=lambda dot: (dots[dot].time, *dot), reverse=True)
@@ -128,7 +128,7 @@ def _register(
     return operations
 
 
-def _write(write: WriteEntry, quorum: int) -> Operation:
+def _to_write_operation(write: WriteEntry, quorum: int) -> Operation:
     completed_us = min((ack.completed_us for ack in write.acks), default=None)
     sure = write.w >= quorum and write.strict and completed_us is not None
     return Operation(

@@ -75,7 +75,7 @@ class OperatorLog:
         """(register, operation) for each observed read of a register, and for each end of a plan."""
         self._retried_orders: dict[int, bool] = {}
         self._newest_us = 0
-        self._plan: str | None = None
+        self._current_plan: str | None = None
         self._seen_plans: dict[Value, bool] = {}
         """Every plan that has appeared in a decided ring."""
 
@@ -105,20 +105,20 @@ class OperatorLog:
         """Record the first adoption of a new ring, with its current `plan` and the value of each setting."""
         since_us, self._newest_us = self._newest_us, now_us
         by = "the newest ring"
-        if self._plan is not None and plan is None:
-            end = Operation(CAS, None, since_us, now_us, expected=self._plan, name=by)
+        if self._current_plan is not None and plan is None:
+            end = Operation(CAS, None, since_us, now_us, expected=self._current_plan, name=by)
             self._observe(PLANS, end)
         if plan is not None:
             self._seen_plans[plan] = True
-        self._plan = plan
+        self._current_plan = plan
         for register, value in {PLANS: plan, **properties}.items():
-            self._read(register, value, since_us, now_us, by)
+            self._record_read(register, value, since_us, now_us, by)
 
     def found(self, register: str, value: Value, now_us: int, *, by: str) -> None:
         """Record that member `by` had `value` when the cluster was idle."""
-        self._read(register, value, now_us, now_us, by)
+        self._record_read(register, value, now_us, now_us, by)
 
-    def _read(self, register: str, value: Value, since_us: int, now_us: int, by: str) -> None:
+    def _record_read(self, register: str, value: Value, since_us: int, now_us: int, by: str) -> None:
         if value == self._beginnings.get(register):
             value = None
         self._observe(register, Operation(READ, value, since_us, now_us, name=by))
@@ -170,7 +170,7 @@ def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX
         findings.counts[judgement.verdict] += 1
         findings.operations += len(operations)
         if judgement.verdict == NOT_LINEARIZABLE:
-            findings.violations.append(Violation(CHECK, _message(register, judgement)))
+            findings.violations.append(Violation(CHECK, _violation_message(register, judgement)))
     return findings
 
 
@@ -181,5 +181,5 @@ def outcome_of(reply: Admin | Failure) -> Outcome:
     return UNKNOWN if reply.kind == "unknown" else FAILED
 
 
-def _message(register: str, judgement: RegisterVerdict) -> str:
+def _violation_message(register: str, judgement: RegisterVerdict) -> str:
     return f"the history of {register!r} is not linearizable: {judgement.explanation}"

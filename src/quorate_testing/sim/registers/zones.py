@@ -77,7 +77,7 @@ class Zone(msgspec.Struct, frozen=True):
         return self.latest.invoked_us
 
     @property
-    def forward(self) -> bool:
+    def is_forward(self) -> bool:
         return self.completed_us < self.invoked_us
 
     def text(self) -> str:
@@ -136,14 +136,14 @@ def _zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
 
 def _check_linearizable(zones: list[Zone]) -> RegisterVerdict:
     """Check conditions 2 and 3 of the module's docstring."""
-    forward = sorted((zone for zone in zones if zone.forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
+    forward = sorted((zone for zone in zones if zone.is_forward), key=lambda zone: (zone.completed_us, zone.invoked_us))
     for before, after in pairwise(forward):
         # If no neighbours overlap, each zone ends before the next begins, so no others overlap either.
         if after.completed_us < before.invoked_us:
             return _conflict(before, after, "must be there at one time")
     begins = [zone.completed_us for zone in forward]
     for zone in zones:
-        if zone.forward:
+        if zone.is_forward:
             continue
         index = bisect_left(begins, zone.invoked_us) - 1
         if index >= 0 and zone.completed_us < forward[index].invoked_us:

@@ -56,13 +56,13 @@ def search_seeds(
     with closing(run_batch(seeds, chosen, jobs)) as outcomes:  # type: ignore[type-var]
         for tried, outcome in enumerate(outcomes, 1):
             on_progress(tried)
-            found = seen_by(mutant, outcome)
+            found = first_expected_violation(mutant, outcome)
             if found is not None:
                 return SearchResult(mutant.name, tried, found.check, found.message, outcome.seed, chosen)
     return SearchResult(mutant.name, None, "", "", seeds[-1], chosen)
 
 
-def seen_by(mutant: Mutant, outcome: Outcome) -> Violation | None:
+def first_expected_violation(mutant: Mutant, outcome: Outcome) -> Violation | None:
     """Return the run's first violation of a check that `mutant` is expected to fail, or None."""
     return next((found for found in outcome.violations if found.check in mutant.checks), None)
 

@@ -72,7 +72,7 @@ class Transcript:
         """`about` is a key as `bucket:key`, or `key` for all buckets. `only` selects from `SUBJECTS`, and defaults to
         the relevant ones. Raises `CallerError` for a key that no client uses."""
         self._simulation = simulation
-        self._write = write
+        self._write_line = write
         self._names = keys_about(simulation, about)
         self._keys = [simulation.cluster.locate(*name) for name in self._names]
         self._marks = [msgspec.msgpack.encode(key) for key in self._keys]
@@ -117,7 +117,7 @@ class Transcript:
             self._print_line(time_us, f"{MARK} {text}")
 
     def _print_line(self, time_us: int, text: str) -> None:
-        self._write(f"{time_us / 1000:12.3f}  {text}")
+        self._write_line(f"{time_us / 1000:12.3f}  {text}")
 
     def _concerns_client(self, client: int, kind: int, text: str) -> bool:
         if not self._keys:

@@ -70,7 +70,7 @@ class Workers(Generic[Task, Result]):
         self._limit_s = limit_s
         self._hash_seed = hash_seed
         self._workers: list[_Worker] = []
-        self._calls = 0
+        self._call_count = 0
         self._lost_in_a_row = 0
 
     def results(self, tasks: Iterable[Task]) -> Iterator[Result | WorkerLost]:
@@ -78,8 +78,8 @@ class Workers(Generic[Task, Result]):
 
         Raises `WorkerLost` if too many processes in a row end without a result.
         """
-        self._calls += 1
-        call = self._calls
+        self._call_count += 1
+        call = self._call_count
         waiting = enumerate(tasks)
         found: dict[int, Result | WorkerLost] = {}
         given = yielded = 0
@@ -98,11 +98,11 @@ class Workers(Generic[Task, Result]):
             if yielded in found:
                 yield found.pop(yielded)
                 yielded += 1
-                assert call == self._calls, "a later call of `results` has taken over"
+                assert call == self._call_count, "a later call of `results` has taken over"
             elif exhausted and yielded == given:
                 return
             else:
-                self._collect(call, found)
+                self._collect_results(call, found)
 
     def _idle_worker(self) -> _Worker | None:
         for worker in self._workers:
@@ -121,7 +121,7 @@ class Workers(Generic[Task, Result]):
         with suppress(OSError):  # The worker has died. Waiting for its result will report that.
             worker.connection.send(task)
 
-    def _collect(self, call: int, found: dict[int, Result | WorkerLost]) -> None:
+    def _collect_results(self, call: int, found: dict[int, Result | WorkerLost]) -> None:
         """Wait until a worker finishes, dies or exceeds its time limit."""
         busy = {worker.connection: worker for worker in self._workers if worker.ticket is not None}
         assert busy, "nothing is under way that could be waited for"

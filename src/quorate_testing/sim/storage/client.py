@@ -48,10 +48,11 @@ class Client:
         self._workload = workload
         self._contexts: dict[bytes, list[tuple[Context, Source, ContextOrigin]]] = {}
         self._written = 0
-        self._attempts = 0
+        self._attempt_count = 0
         self._next_overwrite: tuple[bytes, bytes] | None = None
         """The bucket and key that the client overwrites next."""
         self.resting = False
+        """True while the client is paused."""
         self._think_min_ms = 20.0 * pace
         self._think_mean_ms = rng.uniform(60.0, 180.0) * pace
 
@@ -72,7 +73,7 @@ class Client:
         if not workload.issuing or self.resting:
             return
         rng = self.rng
-        self._attempts = 1
+        self._attempt_count = 1
         bucket = rng.choice(workload.buckets)
         cold = bool(workload.cold_keys) and rng.chance(COLD_SHARE)
         key = rng.choice(workload.cold_keys if cold else workload.keys)
@@ -190,8 +191,8 @@ class Client:
             self._workload.count("put not done")
         repeatable = not unknown or request.operation != 0
         wanted = not isinstance(result, PutResult) or (request.operation != 0 and self.rng.chance(0.05))
-        if wanted and repeatable and self._attempts < ATTEMPTS_MAX and self.rng.chance(0.7):
-            self._attempts += 1
+        if wanted and repeatable and self._attempt_count < ATTEMPTS_MAX and self.rng.chance(0.7):
+            self._attempt_count += 1
             if unknown or isinstance(result, PutResult):
                 request = replace(request, repeated=True)
             self._workload.count("put repeated")
@@ -203,7 +204,7 @@ class Client:
 
     def _on_acknowledged(self, attempt: Attempt | None, entry: WriteEntry, result: PutResult) -> None:
         assert attempt is not None, "only a node acknowledges"
-        entry.region = self._workload.written_in(attempt.node, entry, result.context.clock, self._attempts > 1)
+        entry.region = self._workload.written_in(attempt.node, entry, result.context.clock, self._attempt_count > 1)
         self._workload.acknowledged(entry, result.context.clock, attempt.invoked_us)
 
     def _on_listed(self, request: KeysRequest, result: KeysPage, attempt: Attempt, now_us: int) -> None:

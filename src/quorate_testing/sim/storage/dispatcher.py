@@ -57,10 +57,10 @@ class Attempt:
         "entry",
         "invoked_us",
         "node",
+        "node_was_healthy",
         "number",
         "process",
         "request",
-        "sound",
         "timeout_timer",
         "wall_ms",
     )
@@ -76,7 +76,7 @@ class Attempt:
         """The time on the slowest wall clock when the request was sent."""
         self.clock_moves = 0
         self.timeout_timer: Timer | None = None
-        self.sound = True
+        self.node_was_healthy = True
         """True if the node was healthy when the request was sent. The availability check uses this."""
         self.done = False
 
@@ -140,14 +140,16 @@ class Dispatcher:
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
         self.issuing = False
+        """True while clients may send new requests."""
         self.resting = False
+        """True while the clients are paused."""
         self.keys = _hot_keys(keyspace.keys, keyspace.skewed)
         """The hot keys. A key that is listed several times is used that much more often."""
         self._sizes = streams.stream("workload", "sizes") if keyspace.large_values else None
         self.cold_keys = [b"cold%d" % number for number in range(keyspace.cold_keys)]
         self._pending: dict[int, dict[int, tuple[Caller, Attempt]]] = {}
         """The requests in flight, by node and attempt number."""
-        self._attempts = 0
+        self._attempt_count = 0
         cluster.on_death = self._on_death
 
     def stop(self) -> None:
@@ -238,11 +240,11 @@ class Dispatcher:
             return
         if entry is not None and isinstance(request, PutRequest):
             request = self._with_large_value(request, entry)
-        self._attempts += 1
-        attempt = Attempt(self._attempts, node, process, request, entry)
+        self._attempt_count += 1
+        attempt = Attempt(self._attempt_count, node, process, request, entry)
         attempt.invoked_us = loop.now_us
         attempt.wall_ms, attempt.clock_moves = self.cluster.earliest_wall_ms(), self.cluster.clock_moves
-        attempt.sound = self._availability is None or self._availability.is_healthy(node)
+        attempt.node_was_healthy = self._availability is None or self._availability.is_healthy(node)
         self._pending.setdefault(node, {})[attempt.number] = (client, attempt)
         if entry is not None:
             entry.attempts_open += 1
@@ -351,23 +353,23 @@ class Dispatcher:
             strict = attempt.request.strict or attempt.request.bucket in self.strict_buckets
             w = attempt.request.w or self.cluster.defaults.w
             if not strict:
-                self.violations += self._availability.check_failure(node, w, attempt.sound, result)
-        self._finish(client, node, attempt, result)
+                self.violations += self._availability.check_failure(node, w, attempt.node_was_healthy, result)
+        self._finish_attempt(client, node, attempt, result)
 
     def _on_timeout(self, client: Caller, node: int, attempt: Attempt) -> None:
         if attempt.process.paused_until_us < attempt.invoked_us:
             message = f"n{node} did not answer within {attempt.request.timeout_ms} ms: {attempt.request}"
             self.violations.append(Violation("reply", message))
-        self._finish(client, node, attempt, None)
+        self._finish_attempt(client, node, attempt, None)
 
     def _on_death(self, node: int) -> None:
         pending = self._pending.pop(node, {})
         for client, attempt in pending.values():
             if attempt.timeout_timer is not None:
                 attempt.timeout_timer.cancel()
-            self._finish(client, node, attempt, None)
+            self._finish_attempt(client, node, attempt, None)
 
-    def _finish(self, client: Caller, node: int, attempt: Attempt, result: Result | None) -> None:
+    def _finish_attempt(self, client: Caller, node: int, attempt: Attempt, result: Result | None) -> None:
         attempt.done = True
         self._pending.get(node, {}).pop(attempt.number, None)
         if attempt.entry is not None:

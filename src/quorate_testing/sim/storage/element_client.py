@@ -57,7 +57,7 @@ class ElementWriteEntry(msgspec.Struct):
     acknowledged: bool = False
     region: str = ""
 
-    def concerns(self, name: bytes) -> bool:
+    def affects_element(self, name: bytes) -> bool:
         return self.change.name == name or self.change.action == CLEAR
 
 
@@ -97,6 +97,7 @@ class ElementClient:
         self.number = number
         self.rng = rng
         self.resting = False
+        """True while the client is paused."""
         self._client_index = place
         self._workload = workload
         self._history = history
@@ -248,8 +249,8 @@ def _check_read(read: ElementReadEntry, writes: list[ElementWriteEntry], strict:
         if not least <= counted <= most:
             found.append(f"has {counted} increments of client {client}, and there were {least} to {most}")
     for name, there in read.members.items():
-        mine = [write for write in begun if write.concerns(name) and write is not read.own]
-        must = _must_be_present(mine, [write for write in settled if write.concerns(name)], strict)
+        mine = [write for write in begun if write.affects_element(name) and write is not read.own]
+        must = _must_be_present(mine, [write for write in settled if write.affects_element(name)], strict)
         if must is not None and must != there:
             found.append(f"{'lacks' if must else 'has'} {name!r}")
     assigned = [write for write in settled if write.change.action == ASSIGN]

@@ -114,11 +114,12 @@ class RegisterClient:
         self.number = number
         self.rng = rng
         self.resting = False
+        """True while the client is paused."""
         self._workload = workload
         self._latest_seen: dict[bytes, tuple[Context, Value]] = {}
         """The latest context and value that the client has seen for each key."""
         self._written = 0
-        self._attempts = 0
+        self._attempt_count = 0
         self._in_doubt = False
         """True if an earlier attempt may have taken effect."""
         self._key = b""
@@ -137,7 +138,7 @@ class RegisterClient:
         if rng.chance(OLDER_SHARE):
             turn -= rng.below(1 + (turn if rng.chance(0.2) else min(turn, OLDER_TURNS)))
         self._key = b"%d-%d" % (turn, rng.below(KEYS_PER_TURN))
-        self._attempts, self._in_doubt = 1, False
+        self._attempt_count, self._in_doubt = 1, False
         self._written += 1
         request, operation = self._random_request(self._key, now_us)
         storage_key = workload.locate(BUCKET_REGISTERS, self._key)
@@ -240,8 +241,8 @@ class RegisterClient:
         unknown = result is None or (isinstance(result, Failure) and result.kind == "unknown")
         workload.count("register maybe written" if unknown else "register not written")
         self._in_doubt |= unknown
-        if (request.operation or not unknown) and self._attempts < ATTEMPTS_MAX and self.rng.chance(0.8):
-            self._attempts += 1
+        if (request.operation or not unknown) and self._attempt_count < ATTEMPTS_MAX and self.rng.chance(0.8):
+            self._attempt_count += 1
             again = replace(request, repeated=self._in_doubt)
             workload.after_ms(
                 10 + self.rng.below(200),

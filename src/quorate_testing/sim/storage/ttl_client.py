@@ -26,6 +26,7 @@ class TtlClient:
         self.rng = rng
         self._workload = workload
         self.resting = False
+        """True while the client is paused."""
 
     def schedule_request(self) -> None:
         self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._send_request)

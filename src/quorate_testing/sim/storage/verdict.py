@@ -92,7 +92,7 @@ class RunChecker:
                 bodies[number] = b"damaged on n%d" % number
         return bodies
 
-    def strays(self) -> list[tuple[int, bytes]]:
+    def stray_records(self) -> list[tuple[int, bytes]]:
         """Return (member, storage key) of records on members that are not their replicas."""
         cluster = self._cluster
         return [

@@ -12,7 +12,7 @@ PAGE_SIZES: Final = (3, 10, 100)
 _EXPIRED: Final = "ExpiredIteratorException"
 
 
-def name_of(item: Document) -> str:
+def item_name(item: Document) -> str:
     return f"{item['pk']['S']}/{item['sk']['S']}"
 
 
@@ -32,9 +32,9 @@ class StreamCopy:
 
     async def read(self, rng: SeededRng) -> bool:
         """Read one page of each shard. Returns True if there was nothing more."""
-        return all([await self._read(rng, shard) for shard in self._starts])
+        return all([await self._read_shard(rng, shard) for shard in self._starts])
 
-    async def _read(self, rng: SeededRng, shard: str) -> bool:
+    async def _read_shard(self, rng: SeededRng, shard: str) -> bool:
         if shard not in self._iterators:
             start = await self._sdk.call(rng, "GetShardIterator", self._starts[shard])
             if not start.ok:
@@ -48,7 +48,7 @@ class StreamCopy:
             return False
         self._iterators[shard] = page.value["NextShardIterator"]
         for change in [record["dynamodb"] for record in page.value["Records"]]:
-            name = name_of(change["Keys"])
+            name = item_name(change["Keys"])
             if (before := self.items.pop(name, None)) != change.get("OldImage"):
                 self._table.report_violation("stream", f"the record {change} does not follow {before}")
             if "NewImage" in change:
@@ -60,6 +60,8 @@ class StreamCopy:
 
 
 class FeedCopy:
+    """A copy of a bucket, built from its change feed."""
+
     def __init__(self, link: Link, table: Table, bucket: bytes) -> None:
         self._link = link
         self._table = table

@@ -17,11 +17,12 @@ from typing import Any, Final
 from quorate.data.tables.table import bucket_of
 from quorate_testing.sim.base.history import FAILED, OK, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
-from quorate_testing.sim.tables.copies import FeedCopy, StreamCopy, name_of
+from quorate_testing.sim.tables.copies import FeedCopy, StreamCopy, item_name
 from quorate_testing.sim.tables.sdk import Document, Link, Sdk
 from quorate_testing.sim.transactions.dialogue import Table
 
 NAME: Final = "ledger"
+"""The name of the table."""
 BUCKET: Final = bucket_of(NAME)
 GROUPS: Final = ("a", "b", "c")
 ACCOUNTS: Final = [f"{'pq'[number % 2]}/account{number}" for number in range(4)]
@@ -60,6 +61,8 @@ def _query(index: str, value: Document, limit: int) -> Document:
 
 
 class Ledger:
+    """The clients' operations on the table, and the audit of its indexes, stream and feed."""
+
     def __init__(self, link: Link, table: Table, shards: int) -> None:
         """`shards` is the number of shards of the table's stream, or 0 if it has no stream."""
         self._sdk = Sdk(link, table)
@@ -197,18 +200,18 @@ class Ledger:
 
     async def _scan(self, rng: SeededRng) -> dict[str, Document] | None:
         items = await self._sdk.items(rng, "Scan", {"TableName": NAME})
-        return None if items is None else {name_of(item): item for item in items}
+        return None if items is None else {item_name(item): item for item in items}
 
     def _items_from_feed(self) -> dict[str, Document]:
         """Return the items in the copy built from the feed, without the table's metadata, receipts and stream."""
         items = [json.loads(values[0]) for key, values in self._feed.values.items() if key.startswith(b"i")]
-        return {name_of(item): item for item in items}
+        return {item_name(item): item for item in items}
 
     def _check_query(self, index: str, value: Document, found: list[Document], scanned: dict[str, Document]) -> None:
         partition_key, sort_key = INDEXES[index]
         wanted = [item for item in scanned.values() if item.get(partition_key) == value and sort_key in item]
         order = [int(item["n"]["N"]) if sort_key == "n" else item["sk"]["S"] for item in found]
-        if sorted(found, key=name_of) != sorted(wanted, key=name_of) or order != sorted(order):
+        if sorted(found, key=item_name) != sorted(wanted, key=item_name) or order != sorted(order):
             self._table.report_violation("index", f"{index} has {found} for {value}, and a scan has {wanted}")
 
     def _check_appends(self, scanned: dict[str, Document]) -> None:

@@ -25,6 +25,8 @@ Values = dict[bytes, list[bytes]]
 
 
 class Profiles:
+    """The clients' operations on the bucket of profiles, and the audit of its index and feed."""
+
     def __init__(self, ports: TablePorts, table: Table) -> None:
         self._ports = ports
         self._table = table

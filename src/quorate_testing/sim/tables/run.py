@@ -47,6 +47,8 @@ class _StoredNames:
 
 
 class TableLoad(Bursts):
+    """The clients of the tables workload."""
+
     def __init__(self, cluster: Cluster, streams: Streams, trace: Trace, clients: int) -> None:
         rng = streams.stream("tables")
         super().__init__(cluster, streams, trace, clients, Table(lambda: cluster.loop.now_us), rng)
@@ -104,6 +106,8 @@ class TableLoad(Bursts):
 
 
 class TableSimulation(Phases[TableLoad]):
+    """One run of the tables workload, built from its seed."""
+
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         # Leave out the fault that skips days, because streams and feed cursors expire after a day.
         faults = tuple(kind for kind in options.faults if kind != DAYS)

@@ -20,6 +20,8 @@ _STREAM_OPERATIONS: Final = ("DescribeStream", "GetShardIterator", "GetRecords")
 
 
 class FeedPage(NamedTuple):
+    """One page of a change feed."""
+
     values: list[tuple[bytes, list[bytes]]]
     """Each key, with the values of its siblings."""
     cursor: str
@@ -38,6 +40,8 @@ class Link(Protocol):
 
 
 class Sdk:
+    """A DynamoDB client that retries temporary errors."""
+
     def __init__(self, link: Link, table: Table) -> None:
         self._link = link
         self._table = table

@@ -26,12 +26,14 @@ Plan = Sequence[tuple[str, int]]
 
 
 class Appends:
+    """A scenario in which clients append unique numbers to keys, and read them."""
+
     def __init__(self, table: Table, keys_at_once: int, turns_per_key: int) -> None:
         self._table = table
         self._keys_at_once = keys_at_once
         self._turns_per_key = turns_per_key
         self._turns = 0
-        self.keys = [_key(number) for number in range(keys_at_once)]
+        self.keys = [_key_name(number) for number in range(keys_at_once)]
         self.history: list[Transaction] = []
 
     def set_up(self) -> Dialogue[bool]:
@@ -41,7 +43,7 @@ class Appends:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         self._turns += 1
         if self._turns % self._turns_per_key == 0:
-            self.keys.append(_key(len(self.keys)))
+            self.keys.append(_key_name(len(self.keys)))
         keys = self.keys[-self._keys_at_once * (3 if rng.chance(0.1) else 1) :]
         form = rng.choice(("single", "single", "mget", "watch", "watch", "reads", "mixed", "mixed", "mixed", "writes"))
         writes = {"mget": 0.0, "reads": 0.0, "writes": 1.0}.get(form, 0.55)
@@ -142,7 +144,7 @@ def _keys_written(transaction: Transaction) -> int:
     return len({step.key for step in transaction.steps if isinstance(step, Append)})
 
 
-def _key(number: int) -> str:
+def _key_name(number: int) -> str:
     return f"{BUCKETS[number % 2]}:{'list' if number % 3 == 2 else 'text'}{number}"
 
 

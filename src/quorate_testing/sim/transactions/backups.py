@@ -92,7 +92,7 @@ class BackupRun:
 
     def _seal(self, spread_ms: float) -> None:
         def seal(number: int, done: Callable[[object], None]) -> None:
-            self._nodes[number].backup_pause.seal(partial(self._copy, number, done))
+            self._nodes[number].backup_pause.seal(partial(self._copy_store, number, done))
 
         def end(number: int, done: Callable[[object], None]) -> None:
             self._nodes[number].backup_pause.end()
@@ -121,7 +121,7 @@ class BackupRun:
         for number in sorted(awaited):
             self._run_at(number, spread_ms * self._act.rng.random(), partial(step, number, partial(done, number)))
 
-    def _copy(self, number: int, done: Callable[[object], None], lacking: list[int]) -> None:
+    def _copy_store(self, number: int, done: Callable[[object], None], lacking: list[int]) -> None:
         self._missing_partitions[number] = lacking
         part = self._parts[number] = []
         for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items()):

@@ -20,6 +20,8 @@ return redis.call('INCRBY', KEYS[2], balance)"""
 
 
 class Bank:
+    """A scenario in which clients transfer money between accounts, whose total must not change."""
+
     def __init__(self, table: Table, accounts: int) -> None:
         self._table = table
         self.keys = spread_keys("account", accounts)
@@ -54,7 +56,9 @@ class Bank:
                 return
             balances.append(int(answer.value or 0))
         amount = balances[0] if amount is None else amount
-        yield from table.multi([_store(source, balances[0] - amount), _store(target, balances[1] + amount)])
+        yield from table.multi(
+            [_set_balance_command(source, balances[0] - amount), _set_balance_command(target, balances[1] + amount)]
+        )
 
     def audit(self, table: Table) -> Dialogue[bool]:
         return self._check(table, table.command("MGET", *self.keys))
@@ -68,5 +72,5 @@ class Bank:
         return answer.ok
 
 
-def _store(key: str, balance: int) -> Words:
+def _set_balance_command(key: str, balance: int) -> Words:
     return ("SET", key, str(balance)) if balance else ("DEL", key)

@@ -31,6 +31,8 @@ LONG_ABSENCE_MS: Final = 22_000.0
 
 
 class Blackouts:
+    """Injects one blackout after another, each while a transaction is in progress."""
+
     def __init__(self, faults: Faults, table: Table) -> None:
         self._faults = faults
         self._fault_context = faults.scene

@@ -26,6 +26,8 @@ FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one
 
 
 class CoordinatorFaults:
+    """Kills, pauses or isolates coordinators during their transactions."""
+
     def __init__(self, faults: Faults, load: Bursts, rng: SeededRng, options: SimOptions) -> None:
         self._faults = faults
         self._fault_context = faults.scene
@@ -53,7 +55,7 @@ class CoordinatorFaults:
         if fault is None:
             return
         blow, step = fault.rng.choice(self._fault_kinds), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
-        if blow in ("kill", "power") and not process.fuse and fault.rng.chance(0.25):
+        if blow in ("kill", "power") and not process.callbacks_until_fault and fault.rng.chance(0.25):
             process.call_before_callback(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._inject(number, blow, fault))
         else:
             self._await_step(number, step, lambda: self._inject(number, blow, fault), fault.rng.uniform(0.05, 0.2))

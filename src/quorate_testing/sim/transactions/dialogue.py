@@ -40,6 +40,8 @@ script itself, and commits in one round if it can.
 
 
 class Answer(NamedTuple):
+    """The outcome of a request, and its reply if it succeeded."""
+
     outcome: Outcome
     value: Any = None
 

@@ -33,13 +33,17 @@ def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
 
 def keys_held_by(cluster: Cluster, coordinator: int) -> list[str]:
     """Return the keys that hold an intent from a transaction of `coordinator`, as `bucket:key`."""
-    held = [key for key, one in _open(cluster) if one.intent and one.intent.coordinator == coordinator]
+    held = [
+        key for key, one in _unfinished_on_all_nodes(cluster) if one.intent and one.intent.coordinator == coordinator
+    ]
     return [b":".join(split_storage_key(key)[1:]).decode() for key in held]
 
 
 def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
     """Return the members that hold the commit record of a transaction whose intents are still unresolved."""
-    intents = {one.intent.transaction for _, one in _open(cluster) if one.intent and one.intent.write}
+    intents = {
+        one.intent.transaction for _, one in _unfinished_on_all_nodes(cluster) if one.intent and one.intent.write
+    }
     return [
         number
         for number, machine in cluster.machines.items()
@@ -50,7 +54,7 @@ def members_with_needed_commit_records(cluster: Cluster) -> list[int]:
     ]
 
 
-def _open(cluster: Cluster) -> list[tuple[bytes, Pending]]:
+def _unfinished_on_all_nodes(cluster: Cluster) -> list[tuple[bytes, Pending]]:
     nodes = [machine.node for machine in cluster.machines.values() if machine.node is not None]
     return [item for node in nodes for item in _unfinished_on_node(node)]
 
@@ -70,7 +74,7 @@ def progress(cluster: Cluster, coordinator: int) -> str:
 
     Commit records do not name their coordinator, so if it has no intents, any commit record counts as its own.
     """
-    pending = [one for _, one in _open(cluster)]
+    pending = [one for _, one in _unfinished_on_all_nodes(cluster)]
     commit_records = {mark.transaction for one in pending for mark in one.commit_records}
     intents = {one.intent.transaction for one in pending if one.intent and one.intent.coordinator == coordinator}
     if intents:

@@ -62,7 +62,7 @@ class Triplets:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self._refused: set[str] = set()
+        self._refused_values: set[str] = set()
         self.keys = spread_keys("triplet", 3)
 
     def set_up(self) -> Dialogue[bool]:
@@ -73,7 +73,7 @@ class Triplets:
         keys = rng.sample(self.keys, len(self.keys))
         if form == "MGET":
             return self.audit(self._table)
-        return self._count(form, keys) if form in ("DEL", "EXISTS") else self._write(form, keys)
+        return self._check_all_or_none(form, keys) if form in ("DEL", "EXISTS") else self._write(form, keys)
 
     def _write(self, form: str, keys: list[str]) -> Dialogue[None]:
         value = str(next(self._table.numbers))
@@ -83,9 +83,9 @@ class Triplets:
         else:
             answer = yield from self._table.command(form, *(word for key in keys for word in (key, value)))
         if answer.outcome == FAILED or answer.value == 0:
-            self._refused.add(value)
+            self._refused_values.add(value)
 
-    def _count(self, name: str, keys: list[str]) -> Dialogue[None]:
+    def _check_all_or_none(self, name: str, keys: list[str]) -> Dialogue[None]:
         answer = yield from self._table.command(name, *keys)
         if answer.ok and answer.value not in (0, len(keys)):
             self._table.report_violation(CHECK, f"{name} {keys} → {answer.value}")
@@ -94,7 +94,7 @@ class Triplets:
         answer = yield from table.command("MGET", *self.keys)
         if answer.ok and len(set(answer.value)) > 1:
             table.report_violation(CHECK, f"{self.keys} are {answer.value}")
-        elif answer.ok and answer.value[0] in self._refused and table.backup_began_us is None:
+        elif answer.ok and answer.value[0] in self._refused_values and table.backup_began_us is None:
             table.report_violation(CHECK, f"{self.keys} are {answer.value}, from a write that was not done")
         return answer.ok
 

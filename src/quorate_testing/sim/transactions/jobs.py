@@ -25,6 +25,8 @@ class Job(NamedTuple):
 
 
 class Jobs:
+    """A scenario in which producers queue jobs and workers take them."""
+
     def __init__(self, table: Table, bucket: str = BUCKETS[1]) -> None:
         self._table = table
         self._jobs: dict[str, Job] = {}

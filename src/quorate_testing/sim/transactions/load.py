@@ -21,6 +21,8 @@ T = TypeVar("T")
 
 
 class Load(Bursts):
+    """The clients of the transactions workload."""
+
     def __init__(
         self, cluster: Cluster, streams: Streams, trace: Trace, clients: int, features: tuple[str, ...]
     ) -> None:

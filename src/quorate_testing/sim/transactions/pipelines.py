@@ -23,6 +23,8 @@ DECLINED_INCREMENT: Final = "redis.call('PUBSUB', 'NUMPAT') " + INCREMENT
 
 @dataclass
 class Chain:
+    """The keys that one pipeline writes in order, and the outcome of each write."""
+
     keys: list[str]
     began_us: int
     ended_us: int = 0
@@ -32,6 +34,8 @@ class Chain:
 
 
 class Pipelines:
+    """A scenario in which clients write chains of keys in pipelines, and readers check their order."""
+
     def __init__(self, table: Table) -> None:
         self._table = table
         self._chains: list[Chain] = []
@@ -42,13 +46,13 @@ class Pipelines:
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         if self._chains and rng.chance(0.6):
-            return self._read(self._chains[-1])
+            return self._read_chain(self._chains[-1])
         chain = Chain(spread_keys(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
         self._chains.append(chain)
         self.keys = chain.keys
-        return self._write(chain, rng)
+        return self._write_chain(chain, rng)
 
-    def _write(self, chain: Chain, rng: SeededRng) -> Dialogue[None]:
+    def _write_chain(self, chain: Chain, rng: SeededRng) -> Dialogue[None]:
         def increment(key: str) -> Words:
             if rng.chance(0.75):
                 return "INCR", key
@@ -59,7 +63,7 @@ class Pipelines:
         if any(answer.ok and answer.value != 1 for answer in answers):
             self._table.report_violation(CHECK, f"the first increments of {chain.keys} returned {answers}")
 
-    def _read(self, chain: Chain) -> Dialogue[None]:
+    def _read_chain(self, chain: Chain) -> Dialogue[None]:
         backwards = chain.keys[::-1]
         for _ in range(READ_TIMES):
             answers = yield from self._table.pipeline([("GET", key) for key in backwards])

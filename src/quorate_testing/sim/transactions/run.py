@@ -30,6 +30,8 @@ LAST: Final = "-last"
 
 
 class TransactionSimulation(Phases[Load]):
+    """One run of the transactions workload, built from its seed."""
+
     def __init__(self, seed: int, options: SimOptions, transcript: Callable[[str], None] | None = None) -> None:
         super().__init__(seed, options, transcript, partial(Load, features=options.features))
         self._has_blackouts = BLACKOUT in options.faults

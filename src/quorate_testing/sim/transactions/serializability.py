@@ -69,7 +69,7 @@ class _List:
 
 def anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
     """Return the anomalies in `history`. Empty if it is strictly serializable."""
-    committed = _committed(history)
+    committed = _committed_indexes(history)
     lists: dict[str, _List] = {}
     found: list[Anomaly] = []
     for place, transaction in enumerate(history):
@@ -86,7 +86,7 @@ def anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
     return found or _cycle(_graph(history, committed, lists), history)
 
 
-def _committed(history: Sequence[Transaction]) -> dict[int, None]:
+def _committed_indexes(history: Sequence[Transaction]) -> dict[int, None]:
     seen: set[tuple[str, int]] = set()
     reads = {step for one in history if one.outcome == OK for step in one.steps if isinstance(step, Read)}
     for read in reads:
