@@ -62,21 +62,21 @@ def main() -> None:
 
 
 def measure_saturation(nodes: Nodes) -> int:
-    report, _ = load(nodes, 10, "--concurrency", "64").finish()
+    report, _ = start_load(nodes, 10, "--concurrency", "64").finish()
     saturation: int = report["ops_per_s"]
     return saturation
 
 
-def load(nodes: Nodes, seconds: float, *options: str, bucket: str = "bench", at: int = 1) -> Load:
+def start_load(nodes: Nodes, seconds: float, *options: str, bucket: str = "bench", at: int = 1) -> Load:
     common = ["--workload", "mixed", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES), "--windows", "1"]
     return Load(nodes.address(at), *common, "--seconds", str(seconds), "--bucket", bucket, *options)
 
 
 def start_half_load(nodes: Nodes, saturation: float, seconds: float, **more: Any) -> Load:
-    return load(nodes, seconds, "--rate", str(round(saturation / 2)), **more)
+    return start_load(nodes, seconds, "--rate", str(round(saturation / 2)), **more)
 
 
-def kill(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_killed_node(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     def act() -> None:
         nodes.kill(5)
         time.sleep(20)
@@ -85,7 +85,7 @@ def kill(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     run_with_fault(nodes, saturation, healthy_s, 30, act)
 
 
-def pause(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_paused_node(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     def act() -> None:
         nodes.pause(5)
         time.sleep(30)
@@ -178,7 +178,7 @@ def deliver_hints(nodes: Nodes, saturation: float, healthy_s: float) -> None:
         compare_replicas(nodes, bucket)
 
 
-def wipe(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_wiped_node(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     fill = ["--workload", "put", "--keys", str(WIPED_KEYS), "--value-bytes", str(VALUE_BYTES), "--warm-up", "0"]
     Load(nodes.address(), *fill, "--seconds", "0.1", "--bucket", "filled").finish()
     work = start_half_load(nodes, saturation, healthy_s + 100)
@@ -220,14 +220,14 @@ def wait_until_refilled(nodes: Nodes, number: int, timeout_s: float) -> float:
     return float("inf")
 
 
-def overload(nodes: Nodes, saturation: float, healthy_s: float) -> None:
-    peak, _ = load(nodes, healthy_s, "--concurrency", "64").finish()
-    flood, flooded = load(nodes, FLOOD_S, "--rate", str(round(3 * saturation))).finish()
+def measure_overload(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+    peak, _ = start_load(nodes, healthy_s, "--concurrency", "64").finish()
+    flood, flooded = start_load(nodes, FLOOD_S, "--rate", str(round(3 * saturation))).finish()
     ended_unix_ms = flooded[0]["unix_ms"] + 1000 * FLOOD_S
     say(f"peak {peak['ops_per_s']} ops/s; offered {3 * saturation:.0f} ops/s for {FLOOD_S} s:")
     goodput = statistics.mean(window["ops_per_s"] for window in flooded[:FLOOD_S])
     say(f"goodput during the overload {goodput:.0f} ops/s; p99 {flood['p99_ms']:.0f} ms; errors {flood['errors']}")
-    _, windows = load(nodes, 30, "--concurrency", "64").finish()
+    _, windows = start_load(nodes, 30, "--concurrency", "64").finish()
     good = [window for window in windows if window["ops_per_s"] >= 0.9 * peak["ops_per_s"]]
     took_s = (good[0]["unix_ms"] - ended_unix_ms) / 1000 if good else float("inf")
     check_target("goodput ≥ 90% of peak after", f"{took_s:.1f} s", "≤ 30 s", took_s <= 30)
@@ -245,13 +245,13 @@ def list_p99s(windows: Windows) -> str:
 
 
 SCENARIOS: dict[str, Callable[[Nodes, float, float], None]] = {
-    "kill": kill,
-    "pause": pause,
+    "kill": measure_killed_node,
+    "pause": measure_paused_node,
     "two": kill_two,
     "slow": slow_down,
     "hints": deliver_hints,
-    "wipe": wipe,
-    "overload": overload,
+    "wipe": measure_wiped_node,
+    "overload": measure_overload,
 }
 
 if __name__ == "__main__":

@@ -49,8 +49,8 @@ class ChangingCluster:
 
     def __init__(self, path: Path) -> None:
         self.plan = plan_cluster(path, 3, free_base_port(), "rocksdb")
-        self.base = split_address(self.plan.cluster.ring.members[0].client_address)[1] - 1
-        self.clients = {member.name: member.client_address for member in self.plan.cluster.ring.members}
+        self.base_port = split_address(self.plan.cluster.ring.members[0].client_address)[1] - 1
+        self.client_addresses = {member.name: member.client_address for member in self.plan.cluster.ring.members}
         self._commands = {member.name: self.plan.start_command(member) for member in self.plan.cluster.ring.members}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -66,12 +66,13 @@ class ChangingCluster:
                 return
         raise SystemExit(f"{name} did not start; see {self.plan.path}/{name}.log")
 
-    def candidate(self, number: int, join: str) -> str:
+    def start_candidate(self, number: int, join: str) -> str:
         """Start a node that asks the member `join` to join the cluster, and return its name."""
         name = f"n{number}"
         self._commands[name] = [
             *QUORATE, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
-            "--join", self.peer_address(join), "--cluster", str(self.plan.cluster_path), *self._listen(name, number),
+            "--join", self.peer_address(join), "--cluster", str(self.plan.cluster_path),
+            *self._assign_listen_options(name, number),
         ]  # fmt: skip
         self.start(name, until="waiting")
         return name
@@ -80,16 +81,21 @@ class ChangingCluster:
         """Start a stopped node at other addresses."""
         self._commands[name] = [
             *QUORATE, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
-            *self._listen(name, number),
+            *self._assign_listen_options(name, number),
         ]  # fmt: skip
         self.start(name)
 
-    def _listen(self, name: str, number: int) -> list[str]:
-        self.clients[name] = f"127.0.0.1:{self.base + number}"
-        return ["--client-listen", self.clients[name], "--peer-listen", f"127.0.0.1:{self.base + 200 + number}"]
+    def _assign_listen_options(self, name: str, number: int) -> list[str]:
+        self.client_addresses[name] = f"127.0.0.1:{self.base_port + number}"
+        return [
+            "--client-listen",
+            self.client_addresses[name],
+            "--peer-listen",
+            f"127.0.0.1:{self.base_port + 200 + number}",
+        ]
 
     def peer_address(self, name: str) -> str:
-        host, port = split_address(self.clients[name])
+        host, port = split_address(self.client_addresses[name])
         return f"{host}:{port + 200}"
 
     def stop(self, name: str) -> None:
@@ -101,7 +107,8 @@ class ChangingCluster:
         return self._processes[name].wait(60)
 
     def document(self, name: str, command: str, *arguments: str | bytes) -> Any:
-        with Link(self.clients[name]) as link:
+        """Run `command` on the node `name`, and return its JSON reply."""
+        with Link(self.client_addresses[name]) as link:
             return link.document(command, *arguments)
 
     def wait_connected(self, names: Sequence[str]) -> None:
@@ -129,12 +136,12 @@ class Steps:
     """The start and end time of each step."""
 
     def __init__(self) -> None:
-        self.done: list[tuple[str, float, float]] = []
+        self.finished_steps: list[tuple[str, float, float]] = []
 
-    def step(self, what: str, act: Callable[[], object]) -> None:
+    def run_step(self, what: str, act: Callable[[], object]) -> None:
         began = time.time()
         act()
-        self.done.append((what, began * 1000, time.time() * 1000))
+        self.finished_steps.append((what, began * 1000, time.time() * 1000))
         say(f"  {what}: {time.time() - began:.1f} s")
         time.sleep(CALM_S)
 
@@ -148,23 +155,23 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="quorate-membership-") as folder:
         cluster = ChangingCluster(Path(folder) / "data")
         try:
-            change(cluster, options.rate, options.keys, options.healthy)
+            measure_membership_changes(cluster, options.rate, options.keys, options.healthy)
         finally:
             cluster.close()
 
 
-def change(cluster: ChangingCluster, rate: int, keys: int, healthy_s: float) -> None:
+def measure_membership_changes(cluster: ChangingCluster, rate: int, keys: int, healthy_s: float) -> None:
     for name in ("n1", "n2", "n3"):
         cluster.start(name)
     cluster.wait_connected(("n1", "n2", "n3"))
     common = ["--workload", "mixed", "--keys", str(keys), "--value-bytes", str(VALUE_BYTES), "--windows", "1"]
     if not rate:
-        report, _ = Load(cluster.clients["n1"], *common, "--seconds", "8", "--bucket", "warm").finish()
+        report, _ = Load(cluster.client_addresses["n1"], *common, "--seconds", "8", "--bucket", "warm").finish()
         rate = round(report["ops_per_s"] / 2)
         say(f"saturation {report['ops_per_s']} ops/s")
     say(f"offered: {rate} ops/s, {keys} keys of {VALUE_BYTES} bytes")
     stop = threading.Event()
-    load = CheckedLoad(cluster.clients["n1"], [*common, "--rate", str(rate), "--check", "--bucket", "bench"])
+    load = CheckedLoad(cluster.client_addresses["n1"], [*common, "--rate", str(rate), "--check", "--bucket", "bench"])
     load.wait_until_it_runs()
     time.sleep(healthy_s)
     steps = Steps()
@@ -177,24 +184,26 @@ def change(cluster: ChangingCluster, rate: int, keys: int, healthy_s: float) -> 
 
 def take_steps(cluster: ChangingCluster, steps: Steps) -> None:
     for number in (4, 5):
-        cluster.candidate(number, "n1")
+        cluster.start_candidate(number, "n1")
     time.sleep(2)
-    steps.step("n4 and n5 join, together", lambda: run_together(cluster, ("join", "n4", "n2"), ("join", "n5", "n3")))
-    steps.step("n2 leaves", lambda: run_command(cluster, "n4", "leave", "n2"))
+    steps.run_step(
+        "n4 and n5 join, together", lambda: run_together(cluster, ("join", "n4", "n2"), ("join", "n5", "n3"))
+    )
+    steps.run_step("n2 leaves", lambda: run_command(cluster, "n4", "leave", "n2"))
     say(f"  n2 exited with {cluster.wait('n2')}")
-    cluster.candidate(6, "n1")
+    cluster.start_candidate(6, "n1")
     time.sleep(2)
-    steps.step("n3 is replaced by n6", lambda: run_command(cluster, "n5", "replace", "n3", "--by", "n6"))
+    steps.run_step("n3 is replaced by n6", lambda: run_command(cluster, "n5", "replace", "n3", "--by", "n6"))
     say(f"  n3 exited with {cluster.wait('n3')}")
-    steps.step("n4 moves to another address", lambda: move(cluster, "n4", 14))
+    steps.run_step("n4 moves to another address", lambda: move_and_wait(cluster, "n4", 14))
     for name in ("n1", "n4", "n5", "n6"):
-        steps.step(f"{name} is restarted", lambda name=name: restart(cluster, name))  # type: ignore[misc]
+        steps.run_step(f"{name} is restarted", lambda name=name: restart(cluster, name))  # type: ignore[misc]
 
 
 def run_command(cluster: ChangingCluster, through: str, command: str, *arguments: str) -> None:
     """Run an operator's command, and wait until it has finished."""
     done = subprocess.run(
-        [*QUORATE, command, *arguments, "--yes", "--json", "--node", cluster.clients[through]],
+        [*QUORATE, command, *arguments, "--yes", "--json", "--node", cluster.client_addresses[through]],
         capture_output=True,
         check=False,
     )
@@ -213,7 +222,7 @@ def run_together(cluster: ChangingCluster, *commands: tuple[str, str, str]) -> N
         thread.join()
 
 
-def move(cluster: ChangingCluster, name: str, number: int) -> None:
+def move_and_wait(cluster: ChangingCluster, name: str, number: int) -> None:
     cluster.stop(name)
     cluster.move(name, number)
     cluster.wait_connected(("n1", "n4", "n5", "n6"))
@@ -252,11 +261,11 @@ class CheckedLoad:
 def judge(
     cluster: ChangingCluster, windows: list[Window], report: dict[str, Any], verdict: dict[str, Any], steps: Steps
 ) -> None:
-    first = steps.done[0][1]
+    first = steps.finished_steps[0][1]
     healthy_ms = statistics.median(window["p99_ms"] for window in windows if window["unix_ms"] + 1000 <= first)
     say(f"\nwhole run: {report['ops_per_s']} ops/s for {len(windows)} s, errors {report['errors']}")
     say(f"healthy p99 {healthy_ms:.1f} ms")
-    for what, began, ended in steps.done:
+    for what, began, ended in steps.finished_steps:
         during = [w["p99_ms"] for w in windows if began - 1000 < w["unix_ms"] < ended + 1000]
         over = sum(figure > 2 * healthy_ms for figure in during)
         say(

@@ -41,7 +41,7 @@ def fill(client: redis.Redis, keys: int) -> None:
 
 def measure(cluster: ChangingCluster, keys: int, conflicts: str) -> None:
     def quorate(*words: str) -> None:
-        subprocess.run([*QUORATE, *words, "--node", cluster.clients["n1"]], check=True, capture_output=True)
+        subprocess.run([*QUORATE, *words, "--node", cluster.client_addresses["n1"]], check=True, capture_output=True)
 
     def show(name: str, work: Callable[[], object]) -> None:
         before_s = cluster.cpu_s()
@@ -57,14 +57,14 @@ def measure(cluster: ChangingCluster, keys: int, conflicts: str) -> None:
         handed_over: int = sum(report.get("counters", {}).get("strays_handed_over", 0) for report in reports)
         return handed_over >= 0.74 * keys  # The new node takes about three quarters of the keys.
 
-    client = redis.Redis.from_url(f"redis://{cluster.clients['n1']}", protocol=2, socket_timeout=WAIT_S_MAX)
+    client = redis.Redis.from_url(f"redis://{cluster.client_addresses['n1']}", protocol=2, socket_timeout=WAIT_S_MAX)
     client.execute_command("KV.BUCKET", "b", f"conflicts={conflicts}")
     client.config_set("request_timeout_ms", 20_000)
     fill(client, keys)
     show("DBSIZE", client.dbsize)
     show("export", lambda: quorate("export", "b", str(cluster.plan.path / "export")))
-    cluster.candidate(4, "n1")
-    join = [*QUORATE, "join", "n4", "--yes", "--node", cluster.clients["n1"]]
+    cluster.start_candidate(4, "n1")
+    join = [*QUORATE, "join", "n4", "--yes", "--node", cluster.client_addresses["n1"]]
     with subprocess.Popen(join, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
         show("join", lambda: wait_until(lambda: "handing over" in (cluster.plan.path / "n1.log").read_text(), 0.02))
         show("clean-up", lambda: wait_until(is_cleaned_up))

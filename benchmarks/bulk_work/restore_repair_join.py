@@ -76,7 +76,7 @@ def measure(cluster: InstalledCluster, backup: Path, rate: int) -> Iterator[str]
     """Run the three steps, and yield the time of each."""
 
     def timed(name: str, step: Callable[[], None]) -> str:
-        with clients(cluster, rate) as report:
+        with background_load(cluster, rate) as report:
             began_s, before_s = time.monotonic(), used_s(cluster)
             step()
             seconds, cpu = time.monotonic() - began_s, used_s(cluster) - before_s
@@ -109,7 +109,7 @@ def used_s(cluster: InstalledCluster) -> float:
 
 
 @contextmanager
-def clients(cluster: InstalledCluster, rate: int) -> Iterator[dict[str, Any]]:
+def background_load(cluster: InstalledCluster, rate: int) -> Iterator[dict[str, Any]]:
     """Run `quorate bench` during the block. The yielded dictionary gets its results afterwards."""
     report: dict[str, Any] = {}
     if not rate:

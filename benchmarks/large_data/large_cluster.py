@@ -124,10 +124,11 @@ class LargeCluster:
         return False
 
     def document(self, command: str) -> Any:
+        """Run `command` on the first node, and return its JSON reply."""
         with Link(address(1)) as link:
             return link.document(command)
 
-    def reports(self) -> list[dict[str, Any]]:
+    def member_reports(self) -> list[dict[str, Any]]:
         return [member["report"] for member in self.document("KV.STATUS")["members"]]
 
     def is_ready(self) -> bool:
@@ -136,11 +137,11 @@ class LargeCluster:
             "trees" in one
             and one["trees"]["ready"] == one["trees"]["partitions"]
             and not (one["not_ready_because"] or one["partitions_being_filled"])
-            for one in self.reports()
+            for one in self.member_reports()
         )
 
-    def counted(self, event: str) -> int:
-        return sum(one.get("counters", {}).get(event, 0) for one in self.reports())
+    def sum_counter(self, event: str) -> int:
+        return sum(one.get("counters", {}).get(event, 0) for one in self.member_reports())
 
     def cpu_s(self) -> float:
         return sum(cpu_s(process.pid) for process in self.nodes.values())
@@ -182,7 +183,7 @@ def _build(python: str, kept: Path, keys: int, value_bytes: int) -> None:
     kept.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=kept.parent) as path, closing(LargeCluster(python, Path(path))) as cluster:
         cluster.start(*FOUNDERS)
-        partitions = cluster.reports()[0]["trees"]["partitions"]
+        partitions = cluster.member_reports()[0]["trees"]["partitions"]
         cluster.stop(*FOUNDERS)
         if not tables.exists():
             _write_tables(Path(path, "tables"), keys, value_bytes, partitions)

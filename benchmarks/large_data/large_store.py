@@ -62,7 +62,7 @@ class Clients:
         with closing(writer):
             while not until.done():
                 await asyncio.sleep(due - time.perf_counter())
-                command, began = self._command(self._random.randrange(self._keys)), time.perf_counter()
+                command, began = self._build_command(self._random.randrange(self._keys)), time.perf_counter()
                 writer.write(hiredis.pack_command(command))
                 while (reply := replies.gets()) is False:
                     replies.feed(await reader.read(MIB) or sys.exit("a node has closed a connection"))
@@ -74,7 +74,7 @@ class Clients:
                     self.latencies_ms.append(1000 * (time.perf_counter() - began))
                 due = began + self._interval_s
 
-    def _command(self, number: int) -> tuple[bytes, ...]:
+    def _build_command(self, number: int) -> tuple[bytes, ...]:
         key = b"%b:%d" % (BUCKET, number)
         return (b"SET", key, self._value) if self._value else (b"GET", key)
 
@@ -85,7 +85,7 @@ class Clients:
 
 
 class Ranges(Clients):
-    def _command(self, number: int) -> tuple[bytes, ...]:
+    def _build_command(self, number: int) -> tuple[bytes, ...]:
         cursor = encode_cursor(self._random.randrange(256), b"%d" % number)
         return b"KV.KEYS", BUCKET, b"CURSOR", cursor.encode(), b"LIMIT", b"5"
 
@@ -127,7 +127,7 @@ class Scenarios:
         cluster.launch(3)
         cluster.await_port(3)  # Exclude the disk reads of the start, which the scenario `crash` measures.
         repairs = ("records_received_in_repair", "records_sent_in_repair", "read_repairs")
-        self._measure("repair", lambda: sum(map(cluster.counted, repairs)) >= MISSED_WRITES and cluster.is_ready())
+        self._measure("repair", lambda: sum(map(cluster.sum_counter, repairs)) >= MISSED_WRITES and cluster.is_ready())
 
     def backup(self) -> None:
         self._warm_up()
@@ -145,7 +145,7 @@ class Scenarios:
         has_joined = cluster.command("join", "n4", "--yes")
         self._measure("join", has_joined)
         if has_joined():  # The new node has about three quarters of the keys.
-            self._measure("clean-up", lambda: cluster.counted("strays_handed_over") >= 0.74 * self._options.keys)
+            self._measure("clean-up", lambda: cluster.sum_counter("strays_handed_over") >= 0.74 * self._options.keys)
 
     def idle(self) -> None:
         self._measure("idle", _after(self._options.idle_seconds))

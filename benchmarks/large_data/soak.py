@@ -27,7 +27,7 @@ from typing import Any
 import uvloop
 
 import quorate.aio
-from benchmarks.large_data.soak_probes import GRACE_S, MIB, cluster_cpu_s, disk_bytes, report, resident_bytes
+from benchmarks.large_data.soak_probes import GRACE_S, MIB, cluster_cpu_s, disk_bytes, node_report, resident_bytes
 from benchmarks.shared.local_nodes import Nodes, running, say
 from quorate.base.errors import QuorateError
 
@@ -59,7 +59,7 @@ class Sessions:
         self.written += 1
         self.latencies_s.append(time.monotonic() - scheduled_s)
 
-    async def offer(self, rate_per_s: float, seconds: float) -> None:
+    async def offer_load(self, rate_per_s: float, seconds: float) -> None:
         began_s = time.monotonic()
         running: set[asyncio.Task[None]] = set()
         for number in range(int(rate_per_s * seconds)):
@@ -104,7 +104,7 @@ async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
     async with quorate.aio.connect(nodes.address(), timeout_ms=TIMEOUT_MS) as client:
         sessions = Sessions(client.bucket("sessions"), options)
         say(f"offering {options.rate:,} new keys a second for {options.minutes:g} minutes")
-        load = asyncio.create_task(sessions.offer(options.rate, 60 * options.minutes))
+        load = asyncio.create_task(sessions.offer_load(options.rate, 60 * options.minutes))
         began_s, samples = time.monotonic(), []
         for window in itertools.count(1):
             await asyncio.wait([load], timeout=began_s + window * options.window - time.monotonic())
@@ -118,7 +118,7 @@ async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
 
 
 def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: float) -> Sample:
-    own = report(nodes)
+    own = node_report(nodes)
     return {
         "at_s": round(at_s),
         "keys": sessions.written - own["counters"].get("records_collected", 0),

@@ -28,6 +28,6 @@ def cluster_cpu_s(nodes: Nodes) -> float:
     return sum(cpu_s(nodes.pid(member.number)) for member in nodes.members)
 
 
-def report(nodes: Nodes, number: int = 1) -> dict[str, Any]:
+def node_report(nodes: Nodes, number: int = 1) -> dict[str, Any]:
     found: dict[str, Any] = nodes.status(number)["members"][number - 1]["report"]
     return found

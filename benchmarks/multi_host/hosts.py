@@ -67,9 +67,11 @@ class Hosts:
                 )
 
     def data(self, host: int) -> Path:
+        """Return the data directory of `host`."""
         return self._path / f"h{host}"
 
     def end(self, hosts: Sequence[int], how: signal.Signals = signal.SIGTERM) -> None:
+        """Send the signal `how` to the nodes on `hosts`, and wait until they have exited."""
         for host in hosts:
             self._processes[host].send_signal(how)
         for host in hosts:
@@ -91,6 +93,7 @@ class Hosts:
         return f"{self.addresses[min(self._processes)]}:{CLIENT_PORT}"
 
     def run(self, *words: str) -> dict[str, Any]:
+        """Run a `quorate` command against a running node, and return its JSON output."""
         done = subprocess.run([*QUORATE, *words, "--node", self.node(), "--json"], capture_output=True, check=False)
         if done.returncode:
             raise QuorateError(f"`quorate {' '.join(words)}` ended with {done.returncode}: {done.stderr.decode()}")

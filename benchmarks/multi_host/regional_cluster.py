@@ -43,7 +43,7 @@ class RegionalCluster(Hosts):
             for host in net.hosts(region):
                 self.options[host] = ("--region", region)
 
-    def found(self, regions: Sequence[str]) -> None:
+    def found_cluster(self, regions: Sequence[str]) -> None:
         """Start a new cluster, and wait until all nodes are up."""
         hosts = [host for region in regions for host in self.net.hosts(region)]
         self.start(hosts, "--peers", hosts)
@@ -64,7 +64,7 @@ class RegionalCluster(Hosts):
         ):
             yield client
 
-    def differing(self, regions: Sequence[str]) -> int:
+    def count_differing_records(self, regions: Sequence[str]) -> int:
         """Count the records that differ between hosts. It reads their stores, even while the nodes run."""
         stores = []
         try:
@@ -92,7 +92,7 @@ class RegionalCluster(Hosts):
         began = shown = time.monotonic()
         while (waited_s := time.monotonic() - began) < timeout_s:
             try:
-                differing = self.differing(regions)
+                differing = self.count_differing_records(regions)
             except StorageError:  # A file was deleted while it was being read.
                 continue
             if not differing:
@@ -175,12 +175,12 @@ class Verdicts:
     """Compares results with their targets."""
 
     def __init__(self) -> None:
-        self.missed: list[str] = []
+        self.missed_targets: list[str] = []
 
-    def judge(self, what: str, measured: str, aim: str, met: bool) -> None:
+    def check_target(self, what: str, measured: str, aim: str, met: bool) -> None:
         say(f"{'ok  ' if met else 'MISS'} {what}: {measured} (aim: {aim})")
         if not met:
-            self.missed.append(what)
+            self.missed_targets.append(what)
 
     def judge_clients(self, lines: dict[str, list[dict[str, Any]]]) -> None:
         """Check the results of loads with `--check`: no request failed, and no write was missed or lost."""
@@ -188,9 +188,9 @@ class Verdicts:
             *windows, phase, check = printed
             failed = phase["failed_puts"] + phase["failed_gets"]
             requests = f"{phase['count'] + failed} requests, {failed} failed {phase['errors'] or ''}".strip()
-            self.judge(f"clients in {region}", requests, "0 failed", failed == 0)
+            self.check_target(f"clients in {region}", requests, "0 failed", failed == 0)
             for window in windows:
                 if window["errors"]:
                     say(f"  {time.strftime('%H:%M:%S', time.gmtime(window['unix_ms'] / 1000))} {window['errors']}")
             wrong = f"{check['lost']} lost, {check['unread']} not readable"
-            self.judge(f"acknowledged writes in {region}", wrong, "0", check["lost"] + check["unread"] == 0)
+            self.check_target(f"acknowledged writes in {region}", wrong, "0", check["lost"] + check["unread"] == 0)

@@ -61,7 +61,7 @@ class Bench:
         self.logs: Path | None = options.logs
         self.verdicts = Verdicts()
 
-    def some(self, full: int, quick: int) -> int:
+    def full_or_quick(self, full: int, quick: int) -> int:
         return quick if self.quick else full
 
     def rate_of_region(self) -> str:
@@ -74,11 +74,11 @@ class Bench:
         return str(max(1, round(self.rate / len(self.regions))))
 
 
-def speed(bench: Bench) -> None:
+def check_speed(bench: Bench) -> None:
     """Measure the latency within a region, and the replication lag to the others."""
     rate = bench.rate_of_region()
     load = RegionalLoad(
-        bench.cluster, bench.regions, "speed", *MIXED, "--rate", rate, "--seconds", str(bench.some(60, 20))
+        bench.cluster, bench.regions, "speed", *MIXED, "--rate", rate, "--seconds", str(bench.full_or_quick(60, 20))
     )
     lines = load.finish(180)
     say(f"{rate} operations per second in each region:\n  region        p50 ms   p99 ms  p99.9 ms")
@@ -86,7 +86,7 @@ def speed(bench: Bench) -> None:
         for operation, figures in phase["operations"].items():
             columns = "".join(f"{figures[name]:9.2f}" for name in ("p50_ms", "p99_ms", "p999_ms"))
             say(f"  {region:6}{operation:5}{columns}")
-        bench.verdicts.judge(
+        bench.verdicts.check_target(
             f"p99 in {region}", f"{phase['p99_ms']} ms", f"< {P99_AIM_MS} ms", phase["p99_ms"] < P99_AIM_MS
         )
     load = RegionalLoad(bench.cluster, bench.regions, "speed", *ENDLESS, "--rate", rate)
@@ -94,10 +94,10 @@ def speed(bench: Bench) -> None:
         time.sleep(5)
         for source, target in permutations(bench.regions, 2):
             delay_ms = bench.cluster.net.delay_ms(source, target)
-            lag_ms = statistics.median(lags_ms(bench.cluster, source, target, delay_ms, bench.some(50, 10)))
+            lag_ms = statistics.median(lags_ms(bench.cluster, source, target, delay_ms, bench.full_or_quick(50, 10)))
             met = lag_ms < LAG_AIM * delay_ms
             aim = f"< {LAG_AIM * delay_ms:.0f} ms"
-            bench.verdicts.judge(f"median lag from {source} to {target}", f"{lag_ms:.0f} ms", aim, met)
+            bench.verdicts.check_target(f"median lag from {source} to {target}", f"{lag_ms:.0f} ms", aim, met)
     finally:
         load.kill()
 
@@ -118,10 +118,10 @@ def lags_ms(cluster: RegionalCluster, source: str, target: str, delay_ms: float,
             yield (time.monotonic() - began) * 1000
 
 
-def traffic(bench: Bench) -> None:
+def check_traffic(bench: Bench) -> None:
     """Check that each write is sent to each other region once."""
     cluster, (source, *others) = bench.cluster, bench.regions
-    seconds = bench.some(30, 10)
+    seconds = bench.full_or_quick(30, 10)
     idle = measure_traffic(cluster, others, lambda: time.sleep(seconds))
     puts = ("--workload", "put", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES), "--warm-up", "0")
     load = ("--concurrency", "8", "--rate", "300", "--seconds", str(seconds))
@@ -142,7 +142,7 @@ def traffic(bench: Bench) -> None:
         ratio = (there + back) / record_bytes
         text = f"{ratio:.2f} times the record of {record_bytes} bytes ({there:.0f} bytes there, {back:.0f} back)"
         what = f"traffic for each put in {source} with {region}"
-        bench.verdicts.judge(what, text, f"≤ {TRAFFIC_AIM}", ratio <= TRAFFIC_AIM)
+        bench.verdicts.check_target(what, text, f"≤ {TRAFFIC_AIM}", ratio <= TRAFFIC_AIM)
         say(f"  without load: {(idle_sent + idle_received) / idle_s:.0f} bytes per second")
 
 
@@ -158,7 +158,7 @@ def measure_traffic(
     }
 
 
-def outage(bench: Bench) -> None:
+def check_outage(bench: Bench) -> None:
     """Cut off one region while clients on both sides write."""
     cluster, lost = bench.cluster, bench.regions[-1]
     rate = bench.rate_of_region()
@@ -167,10 +167,10 @@ def outage(bench: Bench) -> None:
         load.wait_written(KEYS)
         write_before(cluster)
         time.sleep(10)
-        say(f"{lost} is cut off for {bench.some(600, 60)} s")
+        say(f"{lost} is cut off for {bench.full_or_quick(600, 60)} s")
         cluster.net.cut_off(lost)
         write_during(cluster, lost)
-        time.sleep(bench.some(600, 60))
+        time.sleep(bench.full_or_quick(600, 60))
         cluster.net.reconnect(lost)
         say(f"{lost} is connected again ({load_text()})")
         connected = time.monotonic()
@@ -181,12 +181,12 @@ def outage(bench: Bench) -> None:
     bench.verdicts.judge_clients(lines)
     cluster.wait_equal(bench.regions, 2 * EQUAL_AIM_S)
     equal_s = time.monotonic() - connected
-    bench.verdicts.judge(
+    bench.verdicts.check_target(
         "all replicas are equal", f"{equal_s:.0f} s after", f"≤ {EQUAL_AIM_S} s", equal_s <= EQUAL_AIM_S
     )
     wrong = sum(wrong_samples(cluster, region, lost) for region in bench.regions)
     checked = 3 * SAMPLES * len(bench.regions)
-    bench.verdicts.judge("values lost or deleted values back", f"{wrong} of {checked}", "0", wrong == 0)
+    bench.verdicts.check_target("values lost or deleted values back", f"{wrong} of {checked}", "0", wrong == 0)
 
 
 def write_before(cluster: RegionalCluster) -> None:
@@ -218,7 +218,7 @@ def wrong_samples(cluster: RegionalCluster, region: str, lost: str) -> int:
     return wrong
 
 
-def membership(bench: Bench) -> None:
+def check_membership(bench: Bench) -> None:
     """Add a region to a cluster with data, and remove it again, while clients in the other regions write."""
     cluster, old, new = bench.cluster, bench.regions, bench.cluster.net.regions[-1]
     keys = ("--keys", str(bench.keys), "--value-bytes", "200")
@@ -246,7 +246,7 @@ def membership(bench: Bench) -> None:
         load.kill()
     bench.verdicts.judge_clients(lines)
     equal_s = cluster.wait_equal(old, EQUAL_AIM_S)
-    bench.verdicts.judge(
+    bench.verdicts.check_target(
         "all replicas are equal", f"after {equal_s:.0f} s", f"≤ {EQUAL_AIM_S} s", equal_s <= EQUAL_AIM_S
     )
 
@@ -257,7 +257,7 @@ def timed(what: str, act: Callable[[], object]) -> None:
     say(f"  {what}: {time.monotonic() - began:.1f} s ({load_text()})")
 
 
-STEPS = {"speed": speed, "traffic": traffic, "outage": outage, "membership": membership}
+STEPS = {"speed": check_speed, "traffic": check_traffic, "outage": check_outage, "membership": check_membership}
 
 
 def run_steps(bench: Bench, net: RegionalNetwork, regions: list[str], steps: list[str]) -> None:
@@ -266,7 +266,7 @@ def run_steps(bench: Bench, net: RegionalNetwork, regions: list[str], steps: lis
         cluster = RegionalCluster(net, Path(name))
         try:
             began = time.monotonic()
-            cluster.found(regions)
+            cluster.found_cluster(regions)
             say(f"{HOSTS} nodes in each of {', '.join(regions)} are up after {time.monotonic() - began:.1f} s")
             bench.cluster, bench.regions = cluster, regions
             for step in steps:
@@ -274,7 +274,7 @@ def run_steps(bench: Bench, net: RegionalNetwork, regions: list[str], steps: lis
                 try:
                     STEPS[step](bench)
                 except QuorateError as error:
-                    bench.verdicts.judge(step, f"{type(error).__name__}: {error}", "no error", met=False)
+                    bench.verdicts.check_target(step, f"{type(error).__name__}: {error}", "no error", met=False)
         finally:
             cluster.close()
             if bench.logs is not None:
@@ -316,8 +316,8 @@ def main() -> None:
         raise SystemExit(f"{type(error).__name__}: {error}") from error
     finally:
         net.close()
-    if bench.verdicts.missed:
-        raise SystemExit(f"\nmissed: {', '.join(bench.verdicts.missed)}")
+    if bench.verdicts.missed_targets:
+        raise SystemExit(f"\nmissed: {', '.join(bench.verdicts.missed_targets)}")
 
 
 if __name__ == "__main__":

@@ -38,29 +38,33 @@ SIGNED = (
 )
 
 
-def http(method: str, path: str, body: str = "", headers: str = "") -> bytes:
+def encode_http_request(method: str, path: str, body: str = "", headers: str = "") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {len(body)}\r\n\r\n{body}".encode()
 
 
-def call(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
+def encode_dynamodb_request(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
     attempt = f"amz-sdk-invocation-id: {ID_MARK.decode()}\r\namz-sdk-request: attempt=1\r\n"
-    return http("POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNED}")
+    return encode_http_request(
+        "POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNED}"
+    )
 
 
-def key(number: int) -> dict[str, Any]:
+def item_key(number: int) -> dict[str, Any]:
     """Return the primary key of item `number`. Each partition key has ten items."""
     return {"pk": {"S": f"p{number // 10}"}, "sk": {"N": str(number)}}
 
 
 def put_item(table: str, number: int) -> bytes:
-    return call("PutItem", TableName=table, Item={**key(number), "g": key(number)["pk"], "v": {"S": VALUE}})
+    return encode_dynamodb_request(
+        "PutItem", TableName=table, Item={**item_key(number), "g": item_key(number)["pk"], "v": {"S": VALUE}}
+    )
 
 
 def create_table(name: str, **more: Any) -> bytes:
     kinds = [{"AttributeName": one, "AttributeType": kind} for one, kind in (("pk", "S"), ("sk", "N"), ("g", "S"))]
     schema = [{"AttributeName": "pk", "KeyType": "HASH"}, {"AttributeName": "sk", "KeyType": "RANGE"}]
     used = kinds if "GlobalSecondaryIndexes" in more else kinds[:2]
-    return call(
+    return encode_dynamodb_request(
         "CreateTable",
         TableName=name,
         AttributeDefinitions=used,
@@ -71,7 +75,7 @@ def create_table(name: str, **more: Any) -> bytes:
 
 
 @asynccontextmanager
-async def connection(address: str) -> AsyncIterator[Callable[[bytes], Any]]:
+async def open_http_connection(address: str) -> AsyncIterator[Callable[[bytes], Any]]:
     host, _, port = address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
 
@@ -93,7 +97,7 @@ async def send_all(addresses: Sequence[str], requests: Sequence[bytes], seconds:
 
     async def client(number: int) -> int:
         own, done = requests[number::CLIENTS], 0
-        async with connection(addresses[number % len(addresses)]) as ask:
+        async with open_http_connection(addresses[number % len(addresses)]) as ask:
             while done < len(own) or (own and time.monotonic() < ends_s):
                 await ask(own[done % len(own)])
                 done += 1
@@ -104,15 +108,21 @@ async def send_all(addresses: Sequence[str], requests: Sequence[bytes], seconds:
 
 async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], rounds: int, seconds: float) -> None:
     puts = [put_item("plain", number) for number in range(KEYS)]
-    gets = [call("GetItem", TableName="plain", Key=key(number)) for number in range(KEYS)]
+    gets = [encode_dynamodb_request("GetItem", TableName="plain", Key=item_key(number)) for number in range(KEYS)]
     paths = [f"/v1/buckets/native/keys/k{number}" for number in range(KEYS)]
     workloads = {
-        "HTTP put": (ours, [http("PUT", path, VALUE) for path in paths]),
+        "HTTP put": (ours, [encode_http_request("PUT", path, VALUE) for path in paths]),
         "PutItem": (ours, puts),
-        "HTTP get": (ours, [http("GET", path) for path in paths]),
+        "HTTP get": (ours, [encode_http_request("GET", path) for path in paths]),
         "GetItem": (ours, gets),
-        "HTTP put, always-writable": (ours, [http("PUT", path.replace("native", "other"), VALUE) for path in paths]),
-        "HTTP get, always-writable": (ours, [http("GET", path.replace("native", "other")) for path in paths]),
+        "HTTP put, always-writable": (
+            ours,
+            [encode_http_request("PUT", path.replace("native", "other"), VALUE) for path in paths],
+        ),
+        "HTTP get, always-writable": (
+            ours,
+            [encode_http_request("GET", path.replace("native", "other")) for path in paths],
+        ),
         **({"dynalite PutItem": (dynalite, puts), "dynalite GetItem": (dynalite, gets)} if dynalite else {}),
     }
     for addresses in filter(None, (ours, dynalite)):
@@ -144,14 +154,14 @@ async def time_queries(addresses: list[str], items: int) -> None:
         await send_all(addresses, [put_item(table, number) for number in range(size)])
     for what, name, attribute in (("the table", None, "pk"), ("a global index", "by_g", "g")):
         times: dict[str, list[float]] = {table: [] for table in sizes}
-        async with connection(addresses[0]) as ask:
+        async with open_http_connection(addresses[0]) as ask:
             for turn, (table, size) in itertools.product(range(QUERIES), sizes.items()):
                 condition = {
                     "KeyConditionExpression": f"{attribute} = :p",
-                    "ExpressionAttributeValues": {":p": key(turn * 7919 % size)["pk"]},
+                    "ExpressionAttributeValues": {":p": item_key(turn * 7919 % size)["pk"]},
                 }
                 began_s = time.monotonic()
-                await ask(call("Query", TableName=table, IndexName=name, **condition))
+                await ask(encode_dynamodb_request("Query", TableName=table, IndexName=name, **condition))
                 times[table].append(time.monotonic() - began_s)
         for table, size in sizes.items():
             say(f"Query of {what} for 10 of {size} items: {1000 * statistics.median(times[table]):.1f} ms")
@@ -162,16 +172,18 @@ async def time_stream(addresses: list[str], count: int) -> None:
     delays: list[float] = []
 
     async def write(client: int) -> None:
-        async with connection(addresses[client % 3]) as put:
+        async with open_http_connection(addresses[client % 3]) as put:
             for number in range(client, count, CLIENTS):
                 await put(
-                    call("PutItem", TableName="streamed", Item={**key(number), "at": {"N": str(time.monotonic())}})
+                    encode_dynamodb_request(
+                        "PutItem", TableName="streamed", Item={**item_key(number), "at": {"N": str(time.monotonic())}}
+                    )
                 )
 
-    async with connection(addresses[0]) as ask:
+    async with open_http_connection(addresses[0]) as ask:
 
         async def read(operation: str, **request: Any) -> Any:
-            return json.loads(await ask(call(operation, "DynamoDBStreams", **request)))
+            return json.loads(await ask(encode_dynamodb_request(operation, "DynamoDBStreams", **request)))
 
         created = await ask(
             create_table("streamed", StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"})

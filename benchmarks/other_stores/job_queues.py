@@ -87,7 +87,7 @@ def wake_times_ms(ports: list[int], count: int) -> list[float]:
 
 
 @contextmanager
-def workers(program: str, ports: list[int]) -> Iterator[JobQueue]:
+def running_job_queue(program: str, ports: list[int]) -> Iterator[JobQueue]:
     command = [sys.executable, str(PROGRAMS / program)] if program.endswith(".py") else bullmq_command()
     with tempfile.TemporaryDirectory() as folder, closing(JobQueue(command, ports, Path(folder))) as queue:
         queue.warm_up(len(set(ports)))
@@ -118,7 +118,9 @@ def measure(title: str, servers: dict[str, Server], options: argparse.Namespace)
     with ExitStack() as stack:
         # Start Redis's workers first. Their warm-up waits for only one of them, as they share a port, so the other two
         # finish starting while Quorate's workers warm up.
-        queues = {name: stack.enter_context(workers(program, servers[name].ports)) for name in reversed(servers)}
+        queues = {
+            name: stack.enter_context(running_job_queue(program, servers[name].ports)) for name in reversed(servers)
+        }
         rounds = [
             {name: run_jobs(queues[name], jobs, server.pids) for name, server in servers.items()}
             for _ in range(options.rounds)

@@ -77,7 +77,7 @@ def install(stores: list[str]) -> None:
     if not redis.exists():
         subprocess.run(["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS], check=True)
     (package_file,) = (redis / "conda-meta").glob("redis-server-*.json")
-    check(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
+    check_checksum(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
     if "cassandra" in stores:
         install_cassandra(INSTALLED / "cassandra")
 
@@ -89,10 +89,10 @@ def install_cassandra(libraries: Path) -> None:
     digest = hashlib.sha256()
     for file in sorted(libraries.iterdir()):
         digest.update(file.read_bytes())
-    check(libraries, digest.hexdigest(), CASSANDRA_SHA256)
+    check_checksum(libraries, digest.hexdigest(), CASSANDRA_SHA256)
 
 
-def check(folder: Path, found: str, expected: str) -> None:
+def check_checksum(folder: Path, found: str, expected: str) -> None:
     if found != expected:
         raise SystemExit(f"{folder} has the checksum {found}, not {expected}. Delete the folder, and try again.")
 

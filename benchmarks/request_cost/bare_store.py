@@ -47,7 +47,7 @@ class Framed(asyncio.Protocol):
     def __init__(self, on_message: Callable[[Framed, Any], None]) -> None:
         self.on_message = on_message
         self.rest = b""
-        self.out: list[Any] = []
+        self.unsent_messages: list[Any] = []
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -66,12 +66,12 @@ class Framed(asyncio.Protocol):
         self.rest = data[at:]
 
     def send(self, message: Any) -> None:
-        self.out.append(message)
-        if len(self.out) == 1:
+        self.unsent_messages.append(message)
+        if len(self.unsent_messages) == 1:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
-        body, self.out = encode(self.out), []
+        body, self.unsent_messages = encode(self.unsent_messages), []
         self.transport.write(len(body).to_bytes(4, "big") + body)
 
 
@@ -101,7 +101,7 @@ class Node:
         self.index, self.port = index, port
         self.peers: list[Framed] = []
         self.operations: dict[int, Operation] = {}
-        self.queue: list[tuple[bytes, bytes, Callable[[], None]]] = []
+        self.commit_queue: list[tuple[bytes, bytes, Callable[[], None]]] = []
         self.next_id = 0
 
     async def serve(self) -> None:
@@ -116,12 +116,12 @@ class Node:
         await asyncio.sleep(NODE_LIFETIME_S)
 
     def commit(self, key: bytes, value: bytes, then: Callable[[], None]) -> None:
-        self.queue.append((key, value, then))
-        if len(self.queue) == 1:
+        self.commit_queue.append((key, value, then))
+        if len(self.commit_queue) == 1:
             self.loop.call_soon(self.commit_all)
 
     def commit_all(self) -> None:
-        queue, self.queue = self.queue, []
+        queue, self.commit_queue = self.commit_queue, []
         batch = WriteBatch(raw_mode=True)
         for key, value, _ in queue:
             batch.put(key, value)
@@ -174,18 +174,18 @@ class Client(Framed):
     """One connection to one node, shared by all requests."""
 
     def __init__(self) -> None:
-        super().__init__(lambda _, message: self.waiting.pop(message[0]).set_result(message[1]))
-        self.waiting: dict[int, asyncio.Future[Any]] = {}
+        super().__init__(lambda _, message: self.futures_by_id.pop(message[0]).set_result(message[1]))
+        self.futures_by_id: dict[int, asyncio.Future[Any]] = {}
         self.next_id = 0
 
     def call(self, *arguments: Any) -> asyncio.Future[Any]:
         self.next_id += 1
-        self.waiting[self.next_id] = future = asyncio.get_running_loop().create_future()
+        self.futures_by_id[self.next_id] = future = asyncio.get_running_loop().create_future()
         self.send((self.next_id, *arguments))
         return future
 
 
-async def load(options: argparse.Namespace) -> None:
+async def run_load(options: argparse.Namespace) -> None:
     clients = [await connect(Client, options.port + index) for index in range(N)]
     for phase in ("put", "get"):
         latencies_s = sorted(await run_phase(phase, clients, options))
@@ -233,7 +233,7 @@ def main() -> None:
             for index in range(N)
         ]
         try:
-            uvloop.run(load(options))
+            uvloop.run(run_load(options))
         finally:
             for node in nodes:
                 node.kill()

@@ -83,7 +83,7 @@ def cases(owners: Sequence[int], depth: int, rounds: int) -> Iterator[tuple[str,
     for client, keys in (("routed", routed), ("unrouted", unrouted)):
         for name in ("SET", "GET", "MGET"):
             starts = range(0, depth * rounds, depth)
-            yield f"{name} {client}", [[requests(name, own[at : at + depth]) for own in keys] for at in starts]
+            yield f"{name} {client}", [[build_requests(name, own[at : at + depth]) for own in keys] for at in starts]
 
 
 def keys_by_node(owners: Sequence[int], count: int, rng: random.Random) -> list[list[str]]:
@@ -105,7 +105,7 @@ def keys_by_node(owners: Sequence[int], count: int, rng: random.Random) -> list[
     return found
 
 
-def requests(name: str, keys: list[str]) -> Requests:
+def build_requests(name: str, keys: list[str]) -> Requests:
     if name == "MGET":
         return [(name, *keys[at : at + MGET_KEYS]) for at in range(0, len(keys), MGET_KEYS)]
     return [(name, key, VALUE) if name == "SET" else (name, key) for key in keys]
@@ -132,7 +132,7 @@ def measure(size: int, depth: int, folder: Path) -> None:
         instructions.send_to_callgrind(nodes[:1], "instrumentation", "on")
         for number, (name, load) in enumerate(measured, 1):
             instructions.send_to_callgrind(nodes[:1], "zero")
-            run(load, clients, nodes)
+            run_rounds(load, clients, nodes)
             instructions.send_to_callgrind(nodes[:1], "dump")
             count = instructions.total(folder / f"n1.profile.{number}") / (depth * rounds)
             say(f"{size:3} nodes  {name:14} {count:9,.0f} instructions")
@@ -150,14 +150,14 @@ def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: lis
     instructions.set_clocks(folder, instructions.COUNT_RATE)
     time.sleep(2)
     for load in loads:
-        run(load, clients, nodes)
+        run_rounds(load, clients, nodes)
     instructions.set_clocks(folder, instructions.START_RATE)
     time.sleep(2 + 3 * TICK_INTERVAL_MS / 1000 / instructions.START_RATE)
     instructions.set_clocks(folder, instructions.COUNT_RATE)
     time.sleep(2)
 
 
-def run(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
+def run_rounds(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
     with instructions.stopped(nodes):
         for own in load:
             for client, sent in zip(clients, own, strict=True):

@@ -104,7 +104,7 @@ def settle(nodes: Nodes) -> None:
     say(f"the nodes were busy for another {busy_s - began_s:.0f} s")
 
 
-def times_ms(step: Callable[[], object], seconds: float) -> list[float]:
+def time_repeatedly_ms(step: Callable[[], object], seconds: float) -> list[float]:
     found, ends_s = [], perf_counter() + seconds
     while (began_s := perf_counter()) < ends_s:
         step()
@@ -119,7 +119,7 @@ def compare(nodes: Nodes, name: str, steps: list[Callable[[], object]], seconds:
     for _ in range(ROUNDS):
         for side, step in enumerate(steps):
             before_s = used_s(nodes)
-            times[side] += times_ms(step, seconds / ROUNDS)
+            times[side] += time_repeatedly_ms(step, seconds / ROUNDS)
             spent_s[side] += used_s(nodes) - before_s
     latency = [statistics.median(side) for side in times]
     processor = [1000 * used / len(side) for used, side in zip(spent_s, times, strict=True)]
@@ -138,14 +138,14 @@ def change_large(address: str, size: int, seconds: float) -> None:
         kind, step = COMMANDS[random.choice(("HSET", "ZADD"))]
         on_random_member(redis, step, f"{random.choice(BUCKETS)}:{kind}", size)
 
-    times_ms(change, seconds)
+    time_repeatedly_ms(change, seconds)
 
 
 def other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
     with ProcessPoolExecutor(1) as pool:
         for busy_size in (SMALL, size):
             busy = pool.submit(change_large, nodes.address(), busy_size, seconds)
-            times = sorted(times_ms(lambda: redis.get(f"other:{random.randrange(1_000)}"), seconds))
+            times = sorted(time_repeatedly_ms(lambda: redis.get(f"other:{random.randrange(1_000)}"), seconds))
             busy.result()
             say(f"GET of other keys beside changes at {busy_size:,}: p99 {times[len(times) * 99 // 100]:.1f} ms")
 
@@ -162,7 +162,9 @@ def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float, profiles: bool)
     addresses, pids = [nodes.address(number) for number in (1, 2, 3)], [nodes.pid(number) for number in (1, 2, 3)]
     for name in ("empty", "long") if profiles else ():
         step = partial(turn, f"none:{name}")
-        profile(f"push and pop, {name} queue", addresses, pids, lambda step=step: len(times_ms(step, seconds)))
+        profile(
+            f"push and pop, {name} queue", addresses, pids, lambda step=step: len(time_repeatedly_ms(step, seconds))
+        )
     for number in (1, 2, 3):
         status = Path(f"/proc/{nodes.pid(number)}/status")
         peak = (

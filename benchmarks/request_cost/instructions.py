@@ -57,8 +57,8 @@ WAIT_S = 300
 Case = Callable[[int, Any], tuple[Any, ...]]
 """Builds a request from a key's number and the last reply for that key. Redis's commands have upper-case names."""
 CASES: dict[str, Case] = {
-    "put": lambda key, _: ("KV.PUT", f"plain:{key}", VALUE, *operation(), *limit()),
-    "get": lambda key, _: ("KV.GET", f"plain:{key}", *limit()),
+    "put": lambda key, _: ("KV.PUT", f"plain:{key}", VALUE, *operation_id_option(), *timeout_option()),
+    "get": lambda key, _: ("KV.GET", f"plain:{key}", *timeout_option()),
     "SET": lambda key, _: ("SET", f"plain:{key}", VALUE),
     "GET": lambda key, _: ("GET", f"plain:{key}"),
     "SET EX": lambda key, _: ("SET", f"plain:e{key}", VALUE, "EX", 3600),
@@ -71,10 +71,10 @@ CASES: dict[str, Case] = {
         VALUE,
         "IF",
         last or "ABSENT",
-        *operation(),
-        *limit(),
+        *operation_id_option(),
+        *timeout_option(),
     ),
-    "get, conflicts=none": lambda key, _: ("KV.GET", f"none:{key}", *limit()),
+    "get, conflicts=none": lambda key, _: ("KV.GET", f"none:{key}", *timeout_option()),
     "SET, conflicts=none": lambda key, _: ("SET", f"none:s{key}", VALUE),
     "INCR, conflicts=none": lambda key, _: ("INCR", f"none:c{key}"),
     "HSET, conflicts=none": lambda key, _: ("HSET", f"none:h{key}", "f0", os.urandom(100)),
@@ -84,11 +84,11 @@ SEPARATE_CONNECTIONS = ", 16 connections"
 CASES |= {name + SEPARATE_CONNECTIONS: CASES[name] for name in ("put", "get")}
 
 
-def operation() -> tuple[str, int]:
+def operation_id_option() -> tuple[str, int]:
     return "OP", random.randrange(10**18, 9 * 10**18)
 
 
-def limit() -> tuple[str, str]:
+def timeout_option() -> tuple[str, str]:
     return "TIMEOUT", f"05000@{time.monotonic_ns() // 10**6:012}"
 
 

@@ -53,19 +53,19 @@ class Figures(NamedTuple):
     cpu_us: float
     """The processor time of all nodes for each request."""
     errors: int
-    done: int
+    success_count: int
 
 
-def put(client: int, turn: int) -> list[bytes]:
+def single_put(client: int, turn: int) -> list[bytes]:
     return [encode(b"SET", b"t:p%d-%d" % (client, turn % KEYS_PER_CLIENT), b"value")]
 
 
-def transfer(source: bytes, target: bytes) -> list[bytes]:
+def transfer_commands(source: bytes, target: bytes) -> list[bytes]:
     return [encode(b"MULTI"), encode(b"DECR", source), encode(b"INCR", target), encode(b"EXEC")]
 
 
 def own_keys(client: int, turn: int) -> list[bytes]:
-    return transfer(*(b"t:%b%d-%d" % (side, client, turn % KEYS_PER_CLIENT) for side in (b"a", b"b")))
+    return transfer_commands(*(b"t:%b%d-%d" % (side, client, turn % KEYS_PER_CLIENT) for side in (b"a", b"b")))
 
 
 def own_values(client: int, turn: int) -> list[bytes]:
@@ -74,7 +74,7 @@ def own_values(client: int, turn: int) -> list[bytes]:
 
 
 def same_keys(client: int, turn: int) -> list[bytes]:
-    return transfer(b"t:source", b"t:target")
+    return transfer_commands(b"t:source", b"t:target")
 
 
 def pipelined(name: bytes, prefix: bytes, *arguments: bytes) -> Request:
@@ -82,7 +82,7 @@ def pipelined(name: bytes, prefix: bytes, *arguments: bytes) -> Request:
 
 
 WORKLOADS: dict[str, tuple[Request, int]] = {
-    "puts": (put, CLIENTS),
+    "puts": (single_put, CLIENTS),
     "uncontended transactions, two puts": (own_values, CLIENTS),
     "uncontended transactions, two increments": (own_keys, CLIENTS),
     "one client on two keys": (same_keys, 1),
@@ -146,7 +146,7 @@ def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: flo
             statistics.median(one.rate for one in figures[1:]),
             statistics.median(one.cpu_us for one in figures[1:]),
             sum(one.errors for one in figures),
-            sum(one.done for one in figures),
+            sum(one.success_count for one in figures),
         )
         for figures in zip(*found, strict=True)
     ]
@@ -154,7 +154,7 @@ def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: flo
 
 def profile_run(title: str, run: tuple[Cluster, Request, int], seconds: float, commands: int = 1) -> None:
     """Profile the nodes during `run`. Each request counts as `commands` operations."""
-    profile(title, *run[0], lambda: commands * asyncio.run(measure(*run, seconds, 0)).done)
+    profile(title, *run[0], lambda: commands * asyncio.run(measure(*run, seconds, 0)).success_count)
 
 
 def compare_workloads(rounds: int, seconds: float, profiles: bool) -> None:

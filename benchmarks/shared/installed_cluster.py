@@ -22,6 +22,7 @@ class InstalledCluster:
 
     def __init__(self, python: str, path: Path, stack: ExitStack, nodes: int, *options: str) -> None:
         self.program = [python, "-m", "quorate.cli.main"]
+        """The command line that runs this installation of `quorate`."""
         self._path = path
         self._stack = stack
         self._port = free_base_port(nodes + 1)
@@ -34,6 +35,7 @@ class InstalledCluster:
         return list(self._pids.values())
 
     def command(self, *arguments: str) -> None:
+        """Run a `quorate` command against the first node, and exit if it fails."""
         command = [*self.program, *arguments, "--node", self.addresses[0], "--json"]
         done = subprocess.run(command, capture_output=True, check=False)
         if done.returncode:

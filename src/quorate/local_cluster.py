@@ -134,7 +134,7 @@ class _Cluster:
         return {"seeds": seeds, "password": self._password, "timeout_ms": timeout_ms, "direct": bool(names)}
 
     def _wait_until_started(self) -> None:
-        reply = self._receive()
+        reply = self._receive_reply()
         self.nodes = {name: Node(name, one.client, f"http://{one.http}") for name, one in reply.nodes.items()}
         self._password = reply.password or None
 
@@ -148,11 +148,11 @@ class _Cluster:
             self._last_id += 1
             if do == "reset":
                 self._log_start = self._log_end()
-            with suppress(OSError):  # `_receive` reports that the supervisor has ended.
+            with suppress(OSError):  # `_receive_reply` reports that the supervisor has ended.
                 self._channel.sendall(msgspec.json.encode(Order(self._last_id, do, names)) + b"\n")
-            self._receive()
+            self._receive_reply()
 
-    def _receive(self) -> Reply:
+    def _receive_reply(self) -> Reply:
         """Wait for the reply to the last order. Replies to earlier orders, which were interrupted, are skipped."""
         reply = Reply(-1)
         while reply.id != self._last_id:

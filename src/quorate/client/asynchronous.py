@@ -388,7 +388,7 @@ class Bucket(Generic[Written, Read]):
                 if value is None:
                     raise CallerError(_RETURNED_NONE)
                 try:
-                    await self._replace(key, value, got, ttl, time)
+                    await self._write_update_result(key, value, got, ttl, time)
                     return value
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
@@ -407,7 +407,7 @@ class Bucket(Generic[Written, Read]):
             return False
         return found["conflicts"] == "siblings" and not found["strict"] and "becomes" not in found
 
-    async def _replace(self, key: Key, value: Any, got: Got, ttl: Seconds | None, time: UpdateTime) -> None:
+    async def _write_update_result(self, key: Key, value: Any, got: Got, ttl: Seconds | None, time: UpdateTime) -> None:
         """Write the result of an update. If it times out behind other writes of the key, retry with more time."""
         context, data = got.context, encode_update(self._codec, value, got, key)
         timeout_ms = time.left_ms(monotonic() * 1000)

@@ -51,7 +51,7 @@ class _Value:
         # Drop the bucket's merge function, because the fields of a collection never have siblings.
         self._codec = codec.codec if isinstance(codec, Merging) else codec
 
-    def _command(
+    def _build_command(
         self, verb: str, *arguments: bytes, expects: type = int, also: type | None = None, safety: Safety = Safety.READ
     ) -> Command:
         head = encode(verb.encode(), self._name, *arguments)
@@ -76,19 +76,19 @@ class _Value:
 
     async def _change_all(self, verb: str, arguments: list[bytes]) -> int:
         """Run the write command `verb` with `arguments`, and return its count. Without arguments, send nothing."""
-        return await self._run(self._command(verb, *arguments, safety=Safety.REPEATABLE), int) if arguments else 0
+        return await self._run(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), int) if arguments else 0
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
         """Run INCRBY or HINCRBY, or its form for floats."""
         if isinstance(_check_amount(amount), int):
-            return await self._run(self._command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
-        command = self._command(f"{verb}FLOAT", *field, _text(amount), expects=bytes, safety=Safety.ONCE)
+            return await self._run(self._build_command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
+        command = self._build_command(f"{verb}FLOAT", *field, _encode_number(amount), expects=bytes, safety=Safety.ONCE)
         return await self._run(command, _number)
 
     async def _wrong_type_error(self, timeout_ms: float | None) -> WrongType:
         """Return the error for a key of another type, which names that type if it can be read."""
         try:
-            found = await self._calls.execute(self._command("TYPE", expects=bytes), self._bucket, timeout_ms)
+            found = await self._calls.execute(self._build_command("TYPE", expects=bytes), self._bucket, timeout_ms)
         except QuorateError:
             found = b""
         held, method = _TYPES.get(key_text(found), ("a value of another type", "bucket.get"))
@@ -103,10 +103,10 @@ class Lifetime(_Value):
     async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
         ttl = seconds_of(seconds or 0)
         verb, arguments = ("EXPIRE", [ttl]) if seconds else ("PERSIST", [])
-        await self._run(self._command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms)
+        await self._run(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms)
 
     async def left(self, timeout_ms: float | None) -> int | None:
-        return await self._run(self._command("PTTL"), _seconds_left, timeout_ms)
+        return await self._run(self._build_command("PTTL"), _seconds_left, timeout_ms)
 
 
 class Counter(_Value):
@@ -114,7 +114,9 @@ class Counter(_Value):
 
     async def get(self) -> Number:
         """Return the counter's value, or 0 if it does not exist."""
-        return await self._run(self._command("GET", expects=bytes, also=NoneType), lambda reply: _number(reply or b"0"))
+        return await self._run(
+            self._build_command("GET", expects=bytes, also=NoneType), lambda reply: _number(reply or b"0")
+        )
 
     async def increment(self, amount: Number = 1) -> Number:
         """Add `amount`, which may be negative, and return the new value."""
@@ -126,7 +128,7 @@ class Map(_Value):
 
     async def get(self, field: Key, default: Any = None) -> Any:
         """Return the value of `field`, or `default` if the map has no such field."""
-        command = self._command("HGET", _member(field), expects=bytes, also=NoneType)
+        command = self._build_command("HGET", _encode_member(field), expects=bytes, also=NoneType)
         return await self._run(command, lambda reply: default if reply is None else _decode_field(self._codec, reply))
 
     async def put(self, field: Key, value: Any) -> None:
@@ -135,23 +137,25 @@ class Map(_Value):
 
     async def update(self, values: Mapping[Any, Any]) -> None:
         """Store several fields in one atomic write."""
-        pairs = [(_member(field), _stored(self._codec, value)) for field, value in values.items()]
+        pairs = [(_encode_member(field), _stored(self._codec, value)) for field, value in values.items()]
         await self._change_all("HSET", [part for pair in pairs for part in pair])
 
     async def increment(self, field: Key, amount: Number = 1) -> Number:
         """Add `amount` to the number in `field`, as a counter does, and return the new number."""
-        return await self._increment("HINCRBY", _member(field), amount=amount)
+        return await self._increment("HINCRBY", _encode_member(field), amount=amount)
 
     async def remove(self, *fields: Key) -> int:
         """Remove `fields`, and return how many of them existed."""
-        return await self._change_all("HDEL", [_member(field) for field in fields])
+        return await self._change_all("HDEL", [_encode_member(field) for field in fields])
 
     async def contains(self, field: Key) -> bool:
-        return await self._run(self._command("HEXISTS", _member(field)), bool)
+        return await self._run(self._build_command("HEXISTS", _encode_member(field)), bool)
 
     async def keys(self) -> list[str]:
         """Return the names of all fields."""
-        return await self._run(self._command("HKEYS", expects=list), lambda reply: [key_text(field) for field in reply])
+        return await self._run(
+            self._build_command("HKEYS", expects=list), lambda reply: [key_text(field) for field in reply]
+        )
 
     async def items(self) -> ItemsView[str, Any]:
         """All fields with their values, in one read."""
@@ -160,11 +164,11 @@ class Map(_Value):
     async def all(self) -> dict[str, Any]:
         """All fields with their values, in one read."""
         return await self._run(
-            self._command("HGETALL", expects=list), partial(_pairs_to_dict, partial(_decode_field, self._codec))
+            self._build_command("HGETALL", expects=list), partial(_pairs_to_dict, partial(_decode_field, self._codec))
         )
 
     async def size(self) -> int:
-        return await self._run(self._command("HLEN"), int)
+        return await self._run(self._build_command("HLEN"), int)
 
 
 class Set(_Value):
@@ -172,21 +176,21 @@ class Set(_Value):
 
     async def add(self, *members: Key) -> int:
         """Add `members`, and return how many of them are new."""
-        return await self._change_all("SADD", [_member(member) for member in members])
+        return await self._change_all("SADD", [_encode_member(member) for member in members])
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._change_all("SREM", [_member(member) for member in members])
+        return await self._change_all("SREM", [_encode_member(member) for member in members])
 
     async def contains(self, member: Key) -> bool:
-        return await self._run(self._command("SISMEMBER", _member(member)), bool)
+        return await self._run(self._build_command("SISMEMBER", _encode_member(member)), bool)
 
     async def all(self) -> set[str]:
         """Return all members of the set."""
-        return await self._run(self._command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply)))
+        return await self._run(self._build_command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply)))
 
     async def size(self) -> int:
-        return await self._run(self._command("SCARD"), int)
+        return await self._run(self._build_command("SCARD"), int)
 
 
 class SortedSet(_Value):
@@ -194,7 +198,7 @@ class SortedSet(_Value):
 
     async def get(self, member: Key) -> float | None:
         """Return the score of `member`, or None if it is not in the set."""
-        command = self._command("ZSCORE", _member(member), expects=bytes, also=NoneType)
+        command = self._build_command("ZSCORE", _encode_member(member), expects=bytes, also=NoneType)
         return await self._run(command, lambda reply: None if reply is None else float(reply))
 
     async def put(self, member: Key, score: Number) -> None:
@@ -203,23 +207,25 @@ class SortedSet(_Value):
 
     async def update(self, scores: Mapping[Any, Number]) -> None:
         """Store several scores in one atomic write."""
-        pairs = [(_text(score), _member(member)) for member, score in scores.items()]
+        pairs = [(_encode_number(score), _encode_member(member)) for member, score in scores.items()]
         await self._change_all("ZADD", [part for pair in pairs for part in pair])
 
     async def increment(self, member: Key, amount: Number = 1) -> float:
         """Add `amount` to the score of `member`, which starts at 0, and return the new score. Concurrent additions all
         count."""
-        command = self._command("ZINCRBY", _text(amount), _member(member), expects=bytes, safety=Safety.ONCE)
+        command = self._build_command(
+            "ZINCRBY", _encode_number(amount), _encode_member(member), expects=bytes, safety=Safety.ONCE
+        )
         return await self._run(command, float)
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._change_all("ZREM", [_member(member) for member in members])
+        return await self._change_all("ZREM", [_encode_member(member) for member in members])
 
     async def rank(self, member: Key, reverse: bool = False) -> int | None:
         """Return the position of `member`, or None if it is absent. Position 0 has the lowest score, or with `reverse`
         the highest."""
-        command = self._command("ZREVRANK" if reverse else "ZRANK", _member(member), also=NoneType)
+        command = self._build_command("ZREVRANK" if reverse else "ZRANK", _encode_member(member), also=NoneType)
         return await self._run(command, lambda rank: None if rank is None else int(rank))
 
     async def keys(self) -> list[str]:
@@ -250,19 +256,20 @@ class SortedSet(_Value):
     ) -> dict[str, float]:
         """Return the members with scores from `lowest` to `highest`, inclusive. With `reverse`, the highest comes
         first."""
-        low, high = _text(lowest), _text(highest)
+        low, high = _encode_number(lowest), _encode_number(highest)
         bounds = [high, low, b"BYSCORE", b"REV"] if reverse else [low, high, b"BYSCORE"]
         return await self._scores(*bounds, *([] if limit is None else [b"LIMIT", b"0", b"%d" % limit]))
 
     async def size(self) -> int:
-        return await self._run(self._command("ZCARD"), int)
+        return await self._run(self._build_command("ZCARD"), int)
 
     async def _scores(self, *arguments: bytes) -> dict[str, float]:
-        command = self._command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
+        command = self._build_command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
         return await self._run(command, partial(_pairs_to_dict, float))
 
 
 def _stored(codec: Codec | None, value: Any) -> bytes:
+    """Encode the value of a map's field. Text that looks like JSON is quoted, so that it is read back as text."""
     if codec is not None:
         return codec.encode(value)[0]
     if isinstance(value, bytes | bytearray | memoryview):
@@ -280,7 +287,7 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
     return text if found is _NOT_JSON else found
 
 
-def _member(name: object) -> bytes:
+def _encode_member(name: object) -> bytes:
     """The bytes of a field or member; raises `CallerError`."""
     if isinstance(name, str):
         return name.encode("utf-8", "surrogateescape")
@@ -305,7 +312,7 @@ def _check_amount(amount: Number) -> Number:
     return amount
 
 
-def _text(number: Number) -> bytes:
+def _encode_number(number: Number) -> bytes:
     return repr(_check_amount(number)).encode()
 
 

@@ -46,7 +46,7 @@ class Index:
         """
         ends = monotonic() + (wait.total_seconds() if isinstance(wait, timedelta) else wait)
         status = self._find_own_index(
-            await self._ask("CREATE", self._name, self._name if field is None else field, type)
+            await self._run_index_command("CREATE", self._name, self._name if field is None else field, type)
         )
         while status["state"] != "ready" and monotonic() < ends:
             await self._calls.sleep(_POLL_S)
@@ -55,11 +55,11 @@ class Index:
 
     async def drop(self) -> None:
         """Remove the index, if it exists. The keys stay."""
-        await self._ask("DROP", self._name)
+        await self._run_index_command("DROP", self._name)
 
     async def status(self) -> dict[str, Any]:
         """The index's name, field, type, state ("building" or "ready") and progress (0 to 1)."""
-        return self._find_own_index(await self._ask("LIST"))
+        return self._find_own_index(await self._run_index_command("LIST"))
 
     def query(
         self,
@@ -92,10 +92,10 @@ class Index:
         partial: bool = False,
     ) -> tuple[list[tuple[str, Got]], str]:
         """Return one page of a `query`, and the cursor of the next page. Only an empty cursor marks the last page."""
-        size, arguments = page_size(limit), [self._bucket, _text(self._name), b"VALUES"]
+        size, arguments = page_size(limit), [self._bucket, _encode_query_value(self._name), b"VALUES"]
         arguments += [b"REV"] * bool(reverse) + [b"PARTIAL"] * bool(partial)
         for name, bound in ((b"EQ", value), (b"FROM", start), (b"TO", stop)):
-            arguments += [] if bound is None else [name, _text(bound)]
+            arguments += [] if bound is None else [name, _encode_query_value(bound)]
         reply = await execute_cluster_wide(
             self._calls, listing_command("KV.QUERY", arguments, size, cursor), self._bucket
         )
@@ -106,7 +106,7 @@ class Index:
         except (TypeError, ValueError, AttributeError):
             raise PeerError("the node's reply to KV.QUERY does not have the form [cursor, [[key, value] …]]") from None
 
-    async def _ask(self, action: str, *arguments: str) -> list[dict[str, Any]]:
+    async def _run_index_command(self, action: str, *arguments: str) -> list[dict[str, Any]]:
         return await ask_indexes(self._calls, action, self._bucket, *arguments)
 
     def _find_own_index(self, indexes: list[dict[str, Any]]) -> dict[str, Any]:
@@ -129,7 +129,7 @@ async def paged(read_page: Callable[..., Coroutine[Any, Any, Page[T]]], limit: i
             return
 
 
-def _text(value: object) -> bytes:
+def _encode_query_value(value: object) -> bytes:
     if isinstance(value, bool):
         return b"true" if value else b"false"
     if isinstance(value, str | int | float | Decimal):
@@ -144,7 +144,9 @@ async def ask_indexes(calls: Calls, action: str, bucket: bytes, *arguments: str)
     if not all(isinstance(argument, str) for argument in arguments):
         raise CallerError("an index's name, field and type must be strings")
     return list(
-        (await _run_admin_command(calls, "KV.INDEX", action, bucket, *map(_text, arguments))).get("indexes", ())
+        (await _run_admin_command(calls, "KV.INDEX", action, bucket, *map(_encode_query_value, arguments))).get(
+            "indexes", ()
+        )
     )
 
 
@@ -188,7 +190,7 @@ class Changes:
                     continue
                 if not self._follow:
                     return
-                if changes or not await self._wait(waiter := waiter or self._calls.apart()):
+                if changes or not await self._wait_for_change(waiter := waiter or self._calls.apart()):
                     await self._calls.sleep(POLL_MS / 1000)
         finally:
             if waiter is not None:
@@ -208,7 +210,7 @@ class Changes:
                 "the node's reply to KV.CHANGES does not have the form [cursor, [change …], more]"
             ) from None
 
-    async def _wait(self, waiter: Calls) -> bool:
+    async def _wait_for_change(self, waiter: Calls) -> bool:
         """Long-poll a node until the next change. Returns False if that fails, as it always does with Quorate 0.10."""
         arguments = [self._bucket, b"WAIT", b"%d" % _WAIT_MS, *[b"PARTIAL"] * self._partial]
         try:

@@ -88,7 +88,7 @@ class Lock:
         failure: QuorateError
         while True:
             try:
-                await self._write(**condition)
+                await self._write_lock(**condition)
                 token = _time_of(self._context)
                 if token and monotonic() < self._ends_s:
                     self._token = token
@@ -107,7 +107,7 @@ class Lock:
 
     async def extend(self) -> None:
         """Hold the lock for `ttl` seconds from now. Raises `LockNotHeld` if it has expired and was taken since."""
-        await self._change_if_held(lambda context: self._write(if_context=context))
+        await self._change_if_held(lambda context: self._write_lock(if_context=context))
 
     async def release(self) -> None:
         """Let others take the lock. Raises `LockNotHeld` if it has expired and was taken since: theirs stays."""
@@ -130,7 +130,7 @@ class Lock:
         finally:
             self._token = 0
 
-    async def _write(self, **condition: Any) -> None:
+    async def _write_lock(self, **condition: Any) -> None:
         began_s = monotonic()
         self._context = await self._bucket.put(self._name, self._holder, ttl=self._ttl_s, **condition)
         self._ends_s = began_s + self._ttl_s

@@ -35,7 +35,7 @@ class Transaction:
         self._reads: Replies = {}
         self._writes: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
-        self._open = True
+        self._is_open = True
 
     @overload
     def bucket(
@@ -64,12 +64,12 @@ class Transaction:
         return TransactionBucket(self, commands.bucket_of(name), codec_of(codec, type, merge))
 
     def _check_open(self) -> None:
-        if not self._open:
+        if not self._is_open:
             raise CallerError("this transaction has ended; use it only inside its function")
 
     async def _commit(self) -> Replies | None:
         """Try to commit. Return None on success, or the keys' current values after a conflict."""
-        self._open = False
+        self._is_open = False
         if not self._writes and self._reads.keys() <= self._snapshot.keys():
             return None
         count = len({*self._writes, *self._reads})
@@ -151,7 +151,7 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
         try:
             result = await function(transaction)
         except Unavailable:
-            transaction._open = False
+            transaction._is_open = False
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.

@@ -60,7 +60,7 @@ class TypedCodec:
         if isinstance(kind, str) or not (isinstance(kind, type) or get_origin(kind) or hasattr(kind, "__name__")):
             raise TypeError("give a class, such as a dataclass, or a type such as list[str]")
         self._kind = kind
-        self._name = kind.__name__ if isinstance(kind, type) else repr(kind)
+        self._type_name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._is_record = isinstance(kind, type) and (
             _is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
         )
@@ -83,12 +83,12 @@ class TypedCodec:
     def encode(self, value: Any) -> tuple[bytes, str]:
         # Check the class explicitly: if all its fields have defaults, the JSON of any other class would validate too.
         if self._is_record and not isinstance(value, self._kind):
-            raise CallerError(f"this bucket stores values of type {self._name}, not {type(value).__name__}")
+            raise CallerError(f"this bucket stores values of type {self._type_name}, not {type(value).__name__}")
         try:
             data = self._dump(value)
             read_back = self._load(data)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise CallerError(f"the value cannot be stored as {self._name}: {self._reason(error)}") from None
+            raise CallerError(f"the value cannot be stored as {self._type_name}: {self._reason(error)}") from None
         if self._adapter and _MASKED_SECRET in data:
             fields = partial(self._adapter.dump_python, warnings=False)
             if fields(read_back) != fields(value):
@@ -149,7 +149,7 @@ class TypedCodec:
             return self._load(data)
         except (ValueError, RecursionError) as error:
             raise WrongType(
-                f"the stored value does not fit {self._name}: {self._reason(error)}. "
+                f"the stored value does not fit {self._type_name}: {self._reason(error)}. "
                 "Replace it, or read it through a bucket without a type"
             ) from None
 

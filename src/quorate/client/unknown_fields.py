@@ -24,6 +24,7 @@ class Field(NamedTuple):
 
 
 def refusal(path: str, reason: str) -> WrongType:
+    """Return the error for an update that cannot keep the unknown field at `path`."""
     return WrongType(
         f"nothing was written, because update cannot keep `{path:.200}`, which the bucket's type lacks: {reason}. "
         "Add it to the type, or drop it with get and put"

@@ -38,12 +38,13 @@ class Delivery:
     def __init__(self, replica: int, redirected: bool, after: bytes, now_ms: float) -> None:
         self.replica = replica
         self.redirected = redirected
+        """True if the hints go to the key's other replicas, because their own replica has been away too long."""
         self.began_ms = now_ms
         self.skipped_start = bool(after)
         """True if this pass began in the middle of the hints, after the one at which the previous pass failed."""
         self.after = after
         """The key of the last hint that this pass has read from the store. The pass continues after it."""
-        self.in_flight = self.bytes_in_flight = self.delivered = 0
+        self.in_flight = self.bytes_in_flight = self.delivered_count = 0
         self.is_scheduled = self.failed = self.finished_reading = False
 
 
@@ -74,6 +75,7 @@ class Handoff:
         self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._progress)
 
     def _wake_all(self) -> float:
+        """Try to deliver the hints of every replica, and return the delay until the next pass."""
         for replica in list(self._storage.hints.by_replica):
             self.wake(replica)
         return PASS_INTERVAL_MS
@@ -129,7 +131,7 @@ class Handoff:
         try:
             self._send_more(delivery)
             if not delivery.in_flight and (delivery.failed or delivery.finished_reading):
-                self._finish(delivery)
+                self._finish_delivery(delivery)
         except Exception as error:
             self._task.record_error(error)
             if self._deliveries.pop(delivery.replica, None) is not None:
@@ -179,6 +181,7 @@ class Handoff:
             self._send(delivery, stored_key, stored, hint)
 
     def _send(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
+        """Send one hint to its targets, and record whether all of them have stored it."""
         key = split_hint_key(stored_key)[1]
         targets = self._targets(delivery, key)
         if not targets:
@@ -228,7 +231,8 @@ class Handoff:
             self._on_outcome(delivery, stored_key, stored, gone=False)
 
     def _delivered(self, delivery: Delivery, stored_key: bytes, stored: bytes) -> None:
-        delivery.delivered += 1
+        """Count a hint as delivered, and remove it from the store."""
+        delivery.delivered_count += 1
         self._ports.count("hints_redirected" if delivery.redirected else "hints_delivered")
         self._on_outcome(delivery, stored_key, stored, gone=True)
 
@@ -250,15 +254,15 @@ class Handoff:
         if delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
             self._continue_delivery(delivery)
 
-    def _finish(self, delivery: Delivery) -> None:
+    def _finish_delivery(self, delivery: Delivery) -> None:
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)
         del self._deliveries[replica]
         if offered_all and replica not in self._served_replicas:
             self._served_replicas.add(replica)
             self.on_served(replica)
-        if delivery.delivered:
+        if delivery.delivered_count:
             more = "; more will follow" if delivery.failed else ""
-            log.info("delivered %d hints to %s%s", delivery.delivered, self._peers.names([replica])[0], more)
+            log.info("delivered %d hints to %s%s", delivery.delivered_count, self._peers.names([replica])[0], more)
         if delivery.skipped_start and not delivery.failed:
             self.wake(replica)
         elif offered_all:

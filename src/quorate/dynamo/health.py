@@ -44,12 +44,14 @@ class _ProbeOperation:
         pass
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return (member, time sent) for each unanswered request."""
         return ((self._member, self._sent_ms),)
 
     def on_silent(self, member: int) -> None:
         pass
 
     def on_time(self) -> None:
+        """Handle the probe's timeout."""
         now_ms = self._ports.clock.monotonic_ms()
         waited_ms = now_ms - self._sent_ms
         if waited_ms >= PROBE_TIMEOUT_MS:
@@ -69,14 +71,14 @@ class Health:
         self._load = load
         self._on_recovered = on_recovered
         self._suspected: dict[int, bool] = {}
-        self._due_ms: float | None = None
+        self._next_tick_ms: float | None = None
         self.lag_ms = 0.0
         ports.tasks.add("failure-detector", self._tick, TICK_INTERVAL_MS)
 
     def _tick(self) -> float:
         now_ms = self._ports.clock.monotonic_ms()
-        self.lag_ms = 0.0 if self._due_ms is None else now_ms - self._due_ms
-        self._due_ms = now_ms + TICK_INTERVAL_MS
+        self.lag_ms = 0.0 if self._next_tick_ms is None else now_ms - self._next_tick_ms
+        self._next_tick_ms = now_ms + TICK_INTERVAL_MS
         if self.lag_ms > STALL_MS:
             self._peers.on_stall(now_ms)
         self._peers.detector.tick(now_ms)

@@ -20,7 +20,7 @@ HEDGE_FRACTION: Final = 0.05
 RETRY_FRACTION: Final = 0.05
 """Hedges (second reads sent when a replica is slow) and retries each add at most 5% to the requests."""
 
-ROUNDS: Final = 2
+ROUND_TRIPS_MAX: Final = 2
 """The most round trips between nodes that an ordinary request makes, one after the other."""
 OBSERVED_UNDER_LOAD: Final = 8
 REQUESTS_PER_TICK: Final = 100
@@ -47,7 +47,9 @@ class Load:
         self.background = BackgroundAdmission(now_ms)
         self.transfers = Transfers(ports)
         self.hedges = TokenBudget(HEDGE_FRACTION, 50.0)
+        """The budget for hedges: second reads that are sent when a replica is slow."""
         self.retries = TokenBudget(RETRY_FRACTION, 100.0)
+        """The budget for retries of requests to other nodes."""
         self.read_latency = LatencyQuantile(10.0)
 
     def observation_weight(self, read: bool) -> int:
@@ -68,7 +70,7 @@ class Load:
         """
         distant = self._peers.detector.distant
         if distant and latency_ms > TARGET_MS:
-            latency_ms = max(0.0, latency_ms - ROUNDS * distant.get(self._peers.dispatch.replier, 0.0))
+            latency_ms = max(0.0, latency_ms - ROUND_TRIPS_MAX * distant.get(self._peers.dispatch.replier, 0.0))
         self.background.on_foreground(latency_ms, now_ms)
         suspects = self._peers.detector.suspects
         if suspects and latency_ms > TARGET_MS and 2 * len(suspects) <= self._peers.count:

@@ -86,6 +86,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     """The ring version in which this entry last changed."""
 
     def kept(self) -> list[int]:
+        """The ids of the bucket's live, previous and staged epochs, for those that exist."""
         return [number for number in (self.live, self.previous, self.staged) if number is not None]
 
 

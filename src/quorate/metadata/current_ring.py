@@ -220,10 +220,12 @@ class CurrentRing(LocalRing):
         return saved, is_suspected
 
     def _load(self) -> LedgerState | None:
+        """Read the stored Paxos state, or return None if there is none."""
         raw = load(self._ports.engine, LEDGER_KEY)
         return None if raw is None else msgspec.msgpack.decode(raw, type=LedgerState)
 
     def _write(self, state: LedgerState) -> None:
+        """Store the Paxos state, without a sync."""
         self._ports.engine.write([(Space.META, LEDGER_KEY, sealed(msgspec.msgpack.encode(state)))])
 
     def _adopt_newest(self) -> None:

@@ -30,7 +30,9 @@ class StandingReply(PeerMessage, frozen=True, tag=43):
 
     id: Count
     confirmed: tuple[Count, Count]
+    """The rank of the newest ring that the sender has stored."""
     bootstrapped: tuple[Count, Count]
+    """The rank of the first ring of the last plan for which the sender has copied all data, or (0, 0)."""
 
 
 class StandingAsk(PeerMessage, frozen=True, tag=42):
@@ -42,8 +44,11 @@ class StandingAsk(PeerMessage, frozen=True, tag=42):
 
 
 class ReachableReply(PeerMessage, frozen=True, tag=51):
+    """Answers a `ReachableAsk`."""
+
     id: Count
     answering: Numbers
+    """The members that have answered the probe."""
 
 
 class ReachableAsk(PeerMessage, frozen=True, tag=50):
@@ -71,6 +76,7 @@ class Candidacy(PeerMessage, frozen=True, tag=44):
     client_address: Reason
     http_address: Reason
     software: Reason
+    """The node's version of Quorate."""
     engine: Reason
     peers: Annotated[list[Reason], Meta(max_length=MEMBERS_MAX)] = []
     """When several nodes create a new cluster together, all their peer addresses, sorted. Sent only to those nodes."""
@@ -93,7 +99,9 @@ class CandidacyReply(PeerMessage, frozen=True, tag=45):
 
     ring: RingValue
     refused: Reason
+    """Why the candidate can never join. Empty if it may."""
     grace_s: Count
+    """How long the cluster keeps tombstones."""
     returns_as: Text = ""
     """The id that the candidate takes over, if it replaces a member whose disk was lost."""
     waits_for: Reason = ""

@@ -201,23 +201,26 @@ class Account:
         """The user's rights, without the passwords."""
         self.everything = user.admin
         """True if the user has every right."""
-        self._write = [pattern.encode() for pattern in user.write]
-        self._read = [*self._write, *(pattern.encode() for pattern in user.read)]
+        self._write_patterns = [pattern.encode() for pattern in user.write]
+        self._read_patterns = [*self._write_patterns, *(pattern.encode() for pattern in user.read)]
         self.readable: dict[bytes, bool] = {}
         """The cached results of `reads`, by bucket."""
         self.writable: dict[bytes, bool] = {}
+        """The cached results of `writes`, by bucket."""
 
     def reads(self, bucket: bytes) -> bool:
+        """True if this user may read `bucket`."""
         found = self.readable.get(bucket)
-        return self._check_and_cache(bucket, self.readable, self._read) if found is None else found
+        return self._check_and_cache(bucket, self.readable, self._read_patterns) if found is None else found
 
     def writes(self, bucket: bytes) -> bool:
+        """True if this user may write to `bucket`."""
         found = self.writable.get(bucket)
-        return self._check_and_cache(bucket, self.writable, self._write) if found is None else found
+        return self._check_and_cache(bucket, self.writable, self._write_patterns) if found is None else found
 
     def rights(self, to_write: bool) -> list[bytes]:
         """Return the bucket names and prefixes that this user may write (if `to_write`) or read."""
-        return [ANY.encode()] if self.everything else self._write if to_write else self._read
+        return [ANY.encode()] if self.everything else self._write_patterns if to_write else self._read_patterns
 
     def _check_and_cache(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)

@@ -317,7 +317,9 @@ def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> 
     """The reports of the nodes at `others`, except those whose names are not in `found`."""
 
     async def ask_all() -> list[Peer]:
-        return await asyncio.gather(*(_ask(address, found[address], tls) for address in others if address in found))
+        return await asyncio.gather(
+            *(_probe_peer(address, found[address], tls) for address in others if address in found)
+        )
 
     return asyncio.run(ask_all())
 
@@ -359,7 +361,7 @@ def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
     return Finding("clock", "ok", f"{now}, synchronised")
 
 
-async def _ask(address: str, numeric: str, tls: PeerTls) -> Peer:
+async def _probe_peer(address: str, numeric: str, tls: PeerTls) -> Peer:
     began, began_ms = time.monotonic(), time.time() * 1000
     try:
         hello = await hello_of(numeric, new_id(), tls)

@@ -154,6 +154,7 @@ class NodeProcess:
     clock: Clock
     supervised: bool
     load: Callable[[], NodeConfiguration] | None
+    """Reads the node's configuration again, for a reload."""
     healing: StoreHealing | None
     """Detects and repairs damage to the store, and outlives restarts of the node. None with the memory engine."""
     _supervision: Supervision | None = None
@@ -281,7 +282,7 @@ class NodeProcess:
         node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         self._report_ready()
         await self._stopping.wait()
-        await _close((client_server, web_server), resp, http, node)
+        await _stop_serving_clients((client_server, web_server), resp, http, node)
         recorder.stop()
         await transport.stop()
         if backups is not None:
@@ -579,7 +580,7 @@ class NodeProcess:
         self._events.emit("peers", connected=connected)
 
 
-async def _close(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, node: Node) -> None:
+async def _stop_serving_clients(ports: tuple[Port, Port], resp: RespServer, http: HttpServer, node: Node) -> None:
     node.readiness.is_stopping = True
     await wind_down(resp, node.groups.hand_over)
     for port in ports:

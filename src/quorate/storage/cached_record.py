@@ -13,4 +13,5 @@ class CachedRecord(msgspec.Struct, frozen=True, gc=False):
 
     digest: int
     marker: int
+    """The oldest actor id under which this node may write the key."""
     body: bytes

@@ -36,14 +36,14 @@ again."""
 
 class _Parked:
     def __init__(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None]) -> None:
-        self.lanes = list(dict.fromkeys(lanes))
-        self.find = find
+        self.queue_keys = list(dict.fromkeys(lanes))
+        self.find_rows = find
         self.resume = resume
         self.size_bytes = 0
-        self.seen: set[Row] = set()
-        self.unread: list[Row] = []
-        self.reading = 0
-        self.rounds = 0
+        self.seen_rows: set[Row] = set()
+        self.unread_rows: list[Row] = []
+        self.reads_in_flight = 0
+        self.read_rounds = 0
         self.has_ended = False
 
 
@@ -85,6 +85,7 @@ class ColdReads:
     # --- Which rows are cold ---
 
     def cold(self, rows: Iterable[Row]) -> list[Row]:
+        """Return those of `rows` that would have to be read from the disk. Empty while the disk is fast."""
         return [row for row in rows if self._is_cold(row)] if self._is_slow else []
 
     def _is_cold(self, row: Row) -> bool:
@@ -104,6 +105,7 @@ class ColdReads:
         return found
 
     def would_park(self, key: bytes, writes: bool) -> bool:
+        """True if a request for `key` would have to wait: for the disk, or behind earlier requests for the key."""
         return key in self._lanes or bool(self.cold_for([key], writes))
 
     # --- Waiting ---
@@ -130,7 +132,7 @@ class ColdReads:
         self._switch()
         work.size_bytes = size_bytes
         self._size_bytes += size_bytes
-        for lane in work.lanes:
+        for lane in work.queue_keys:
             self._lanes.setdefault(lane, deque()).append(work)
         self._begin_round(work, rows)
         self._set_timer()
@@ -159,15 +161,15 @@ class ColdReads:
         return self.warmed(lambda: self.cold([(space, key) for key in keys]))
 
     def _begin_round(self, work: _Parked, rows: list[Row]) -> None:
-        work.unread = [row for row in dict.fromkeys(rows) if row not in work.seen]
-        work.seen.update(rows)
-        work.rounds += 1
+        work.unread_rows = [row for row in dict.fromkeys(rows) if row not in work.seen_rows]
+        work.seen_rows.update(rows)
+        work.read_rounds += 1
         self._read_more(work)
 
     def _read_more(self, work: _Parked) -> None:
-        while work.unread and work.reading < _ROWS_IN_FLIGHT:
-            row = work.unread.pop()
-            work.reading += 1
+        while work.unread_rows and work.reads_in_flight < _ROWS_IN_FLIGHT:
+            row = work.unread_rows.pop()
+            work.reads_in_flight += 1
             if row in self._readers:
                 self._readers[row].append(work)
             else:
@@ -177,27 +179,27 @@ class ColdReads:
 
     def _on_warm(self, row: Row) -> None:
         for work in self._readers.pop(row):
-            work.reading -= 1
+            work.reads_in_flight -= 1
             self._read_more(work)
-            if not work.reading:
+            if not work.reads_in_flight:
                 self._ports.scheduler.call_soon(partial(self._advance, work))
 
     def _advance(self, work: _Parked) -> None:
         """Read the next rows that `work` needs. If there are none, resume it, unless earlier work on one of its keys is
         still waiting."""
-        if work.has_ended or work.reading or self._ports.tasks.stopped:
+        if work.has_ended or work.reads_in_flight or self._ports.tasks.stopped:
             return
-        if work.rounds < _ROUNDS_MAX:
-            self._begin_round(work, work.find())
-        if not work.reading and all(self._lanes[lane][0] is work for lane in work.lanes):
+        if work.read_rounds < _ROUNDS_MAX:
+            self._begin_round(work, work.find_rows())
+        if not work.reads_in_flight and all(self._lanes[lane][0] is work for lane in work.queue_keys):
             self._end(work, True)
 
     def _end(self, work: _Parked, may_run: bool) -> None:
-        work.has_ended, work.unread = True, []
+        work.has_ended, work.unread_rows = True, []
         self.requests.pop(work, None)
         self._size_bytes -= work.size_bytes
         self._switch()
-        for lane in work.lanes:
+        for lane in work.queue_keys:
             waiting = self._lanes[lane]
             waiting.popleft()
             if waiting:
@@ -227,7 +229,7 @@ class ColdReads:
         for work, deadline_ms in list(self.requests.items()):
             if deadline_ms > now_ms or self._ports.tasks.stopped:
                 return
-            for row in work.seen:  # Release the refused request, even if its disk reads never finish.
+            for row in work.seen_rows:  # Release the refused request, even if its disk reads never finish.
                 if work in self._readers.get(row, ()):
                     self._readers[row].remove(work)
             self._ports.count("requests_shed")

@@ -92,6 +92,7 @@ class CommitQueue:
         self._schedule()
 
     def holds(self, key: bytes) -> bool:
+        """True if a write of the data key `key` is queued."""
         return key in self._queued
 
     def write_if_queued(self, key: bytes) -> None:
@@ -217,6 +218,7 @@ class CommitQueue:
             synced(error)
 
     def _fail(self, waiters: list[Waiter], error: StorageError) -> None:
+        """Handle a failed write or fsync, and report it to `waiters`."""
         self.failed = True
         self._on_failure(error)
         _call_waiters(waiters, False)

@@ -35,6 +35,7 @@ class RecordCache:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
+        """The memory that the cached entries use."""
         self._young: dict[bytes, CachedRecord] = {}
         self._old: dict[bytes, CachedRecord] = {}
 

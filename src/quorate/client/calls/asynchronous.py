@@ -203,9 +203,9 @@ class Session:
         """Start opening one more connection to `node`, at most once a second."""
         if node.opening is None and now >= node.grow_at_ms:
             node.grow_at_ms = now + 1_000
-            self._open(node, node.connect_ms(PROBE_TIMEOUT_MS * 4))
+            self._start_opening(node, node.connect_ms(PROBE_TIMEOUT_MS * 4))
 
-    def _open(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
+    def _start_opening(self, node: StreamNode, timeout_ms: float) -> asyncio.Task[AttemptFailure | None]:
         if node.opening is None:
             if self._tls is not None or self.router.ring is None:
                 timeout_ms = max(timeout_ms, TLS_PATIENCE_MS)
@@ -218,7 +218,7 @@ class Session:
 
     async def _connected(self, node: StreamNode, timeout_ms: float) -> AttemptFailure | None:
         """Wait until `node` has a connection. Return None on success, or the failure."""
-        opening = self._open(node, timeout_ms)
+        opening = self._start_opening(node, timeout_ms)
         began_ms = now_ms()
         self.traffic.connecting += 1
         try:
@@ -265,10 +265,10 @@ class Session:
 
     async def _probe(self, node: StreamNode) -> None:
         command = commands.ping_command()
-        if command.accepts(await self._ask(node, command, node.probe_ms())):
+        if command.accepts(await self._send_with_own_timer(node, command, node.probe_ms())):
             node.on_probe_reply()
 
-    async def _ask(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
+    async def _send_with_own_timer(self, node: StreamNode, command: Command, timeout_ms: float) -> Reply:
         """Make one attempt at `node` with its own timer. The housekeeping task cannot rely on the shared timeout check,
         because that task is what restarts the check."""
         timeout_ms += node.distance_ms
@@ -306,7 +306,7 @@ class Session:
         began_ms = now_ms()
         regions, command = self.router.regions, commands.ping_command()
         measured = regions.to_measure(int(began_ms * 1000))
-        asked = {asyncio.ensure_future(self._ask(node, command, TLS_PATIENCE_MS)) for node in measured}
+        asked = {asyncio.ensure_future(self._send_with_own_timer(node, command, TLS_PATIENCE_MS)) for node in measured}
         try:
             while asked and (wait_ms := regions.patience_ms(now_ms() - began_ms)):
                 _, asked = await asyncio.wait(asked, timeout=wait_ms / 1000, return_when=asyncio.FIRST_COMPLETED)
@@ -332,7 +332,7 @@ class Session:
         with contextlib.suppress(StopIteration):
             node, command = next(steps)
             while True:
-                node, command = steps.send(await self._ask(node, command, timeout_ms))
+                node, command = steps.send(await self._send_with_own_timer(node, command, timeout_ms))
 
 
 class AsyncCalls:

@@ -36,6 +36,7 @@ class Call:
         self.ended, self.outcome = True, outcome
 
     def answered(self, node: SocketNode, reply: Reply) -> None:
+        """Handle the result of an attempt at `node`. The call ends, unless it can be retried."""
         if self.command.accepts(reply):
             self.operation.succeeded(node)
             self.end(reply)
@@ -72,7 +73,7 @@ def run_round(calls: Sequence[Call], new_handshake: Callable[[], Handshake]) -> 
             )
             sent.append((node, connection, now, limit_ms))
         for node, connection, sent_ms, limit_ms in sent:
-            _collect(node, connection, by_node[node], sent_ms, limit_ms)
+            _collect_replies(node, connection, by_node[node], sent_ms, limit_ms)
 
 
 def _due_by_node(calls: Sequence[Call]) -> dict[SocketNode, list[Call]]:
@@ -93,7 +94,9 @@ def _due_by_node(calls: Sequence[Call]) -> dict[SocketNode, list[Call]]:
     return by_node
 
 
-def _collect(node: SocketNode, connection: Connection, calls: list[Call], sent_ms: float, limit_ms: float) -> None:
+def _collect_replies(
+    node: SocketNode, connection: Connection, calls: list[Call], sent_ms: float, limit_ms: float
+) -> None:
     replies = connection.receive_all(len(calls), sent_ms, limit_ms)
     spent_ms = 0.0
     if not isinstance(replies[-1], AttemptFailure) and any(map(calls[0].command.accepts, replies)):

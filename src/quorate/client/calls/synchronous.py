@@ -47,6 +47,7 @@ class Session:
         self, seeds: Sequence[str], password: str | None, router: Router[SocketNode], tls: SSLContext | None = None
     ) -> None:
         self.process = getpid()
+        """The id of the process that created this session."""
         self.router = router
         self.budget = RetryBudget()
         self.closed = False
@@ -82,7 +83,7 @@ class Session:
         self.router.settle()
         for node in self.router.due_probes(now):
             command = commands.ping_command()
-            if command.accepts(self._ask(node, command, node.probe_ms())):
+            if command.accepts(self._send_attempt(node, command, node.probe_ms())):
                 node.on_probe_reply()
             self._poll(now_ms())
         self._poll(now)
@@ -93,7 +94,7 @@ class Session:
             with contextlib.suppress(QuorateError):
                 self.learn_ring(PROBE_TIMEOUT_MS)
 
-    def _ask(self, node: SocketNode, command: Command, timeout_ms: float) -> Reply:
+    def _send_attempt(self, node: SocketNode, command: Command, timeout_ms: float) -> Reply:
         """Make one attempt at `node`, with extra time if the node is far away."""
         timeout_ms += node.distance_ms
         return node.exchange(command, timeout_ms, self.handshake, timeout_ms + node.connect_ms(TLS_PATIENCE_MS))
@@ -109,7 +110,7 @@ class Session:
         try:
             while True:
                 patience_ms = pauses.patience_ms(now_ms(), len(self._seeds))
-                ask = partial(self._ask, timeout_ms=patience_ms)
+                ask = partial(self._send_attempt, timeout_ms=patience_ms)
                 if len(self._seeds) > 1:
                     ask = partial(self._ask_in_thread, asked, patience_ms)
                 try:
@@ -132,7 +133,7 @@ class Session:
         measured = regions.to_measure(int(began_ms * 1000))
         answers: SimpleQueue[Reply] = queue.SimpleQueue()
         for node in measured:
-            work = partial(self._ask, node, commands.ping_command(), TLS_PATIENCE_MS)
+            work = partial(self._send_attempt, node, commands.ping_command(), TLS_PATIENCE_MS)
             threading.Thread(target=lambda work=work: answers.put(work()), name="quorate-region", daemon=True).start()
         with contextlib.suppress(Empty):
             for _ in measured:
@@ -156,7 +157,7 @@ class Session:
         began_ms = now_ms()
         if answer is None:
             answer = queue.SimpleQueue()
-            work = partial(self._ask, node, command, TLS_PATIENCE_MS)
+            work = partial(self._send_attempt, node, command, TLS_PATIENCE_MS)
             threading.Thread(target=lambda: answer.put(work()), name="quorate-seed", daemon=True).start()
         with contextlib.suppress(Empty):
             return answer.get(timeout=patience_ms / 1000)
@@ -170,7 +171,7 @@ class Session:
         """Fetch the ring, waiting at most `timeout_ms` for each node. Raises `Unavailable` or `CallerError`."""
         to_close: list[SocketNode] = []
         try:
-            self._ask_for_ring(partial(self._ask, timeout_ms=timeout_ms), to_close)
+            self._ask_for_ring(partial(self._send_attempt, timeout_ms=timeout_ms), to_close)
         finally:
             for other in to_close:
                 other.close()

@@ -55,7 +55,7 @@ class Handshake(msgspec.Struct, frozen=True):
         command = ping_command()
         if command.accepts(reply) or (failure := failure_of(command, reply)).kind is FailureKind.DENIED:
             return None
-        return self._refused(failure)
+        return self._classify_refusal(failure)
 
     def commands(self) -> list[Command]:
         """The commands to send, in this order and without waiting in between."""
@@ -79,12 +79,13 @@ class Handshake(msgspec.Struct, frozen=True):
                 return _not_sent(f"the node belongs to cluster {shown}, not to {self.cluster_id}")
         for command, reply in zip(commands, replies, strict=False):
             if not command.accepts(reply):
-                return self._refused(failure_of(command, reply))
+                return self._classify_refusal(failure_of(command, reply))
         if replies and isinstance(replies[-1], AttemptFailure):
             return _not_sent(replies[-1].message)
         return None
 
     def not_connected(self, error: OSError | UnicodeError) -> AttemptFailure:
+        """Return the failure for a connection attempt that has raised `error`, and explain TLS errors."""
         if self.tls is not None:
             from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
 
@@ -92,7 +93,7 @@ class Handshake(msgspec.Struct, frozen=True):
                 return AttemptFailure(FailureKind.REFUSED, fault) if self.cluster_id is None else _not_sent(fault)
         return not_connected(error)
 
-    def _refused(self, failure: AttemptFailure) -> AttemptFailure:
+    def _classify_refusal(self, failure: AttemptFailure) -> AttemptFailure:
         if failure.kind is FailureKind.DENIED:
             return failure
         if self.cluster_id is None and failure.kind in _IMMEDIATE_FAILURES:

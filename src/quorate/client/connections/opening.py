@@ -21,7 +21,7 @@ from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
 
 
-def _resolve(future: asyncio.Future[Any], result: object) -> None:
+def _set_result_if_pending(future: asyncio.Future[Any], result: object) -> None:
     if not future.done():
         future.set_result(result)
 
@@ -104,7 +104,7 @@ async def _connect(
 
         def tell(found: list[Address] | Exception) -> None:
             with suppress(RuntimeError):  # The event loop was closed before the lookup finished.
-                loop.call_soon_threadsafe(_resolve, answer, found)
+                loop.call_soon_threadsafe(_set_result_if_pending, answer, found)
 
         look_up(node.host, node.port, tell)
         found = await answer

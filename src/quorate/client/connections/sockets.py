@@ -232,7 +232,7 @@ class SocketNode(Node):
             connection = idle
         if isinstance(connection, AttemptFailure):
             return connection
-        self._count()
+        self._update_in_flight()
         return connection, started_ms, deadline_ms
 
     def give_back(self, connection: Connection) -> None:
@@ -263,7 +263,7 @@ class SocketNode(Node):
         for inherited in list(self._sockets):
             inherited.close()
 
-    def _count(self) -> None:
+    def _update_in_flight(self) -> None:
         self.in_flight = max(0, len(self._sockets) - self._idle.qsize())
 
     def _put_back(self, connection: Connection) -> None:
@@ -271,13 +271,13 @@ class SocketNode(Node):
             self._drop(connection.socket)
         else:
             self._idle.put(connection)
-            self._count()
+            self._update_in_flight()
 
     def _drop(self, ended: socket.socket) -> None:
         ended.close()
         self._sockets.discard(ended)
         self._idle.put(None)
-        self._count()
+        self._update_in_flight()
 
     def _idle_connection(self, deadline_ms: float) -> Connection | None:
         """Return a usable idle connection, or None if the caller may open a new one.

@@ -60,7 +60,9 @@ class QueuedCall:
         self.admission = admission
         self.since_ms = since_ms
         self.patience_ms = patience_ms
+        """How long the call may wait while the queue does not move."""
         self.until_ms = until_ms
+        """The time at which the call gives up, even if the queue is moving."""
 
     def timeout_at_ms(self, moved_ms: float) -> float:
         """Return the time at which this call times out, if the queue last moved at `moved_ms`."""
@@ -466,7 +468,7 @@ class Connection:
         self._traffic.admit()
 
     def connection_lost(self, exception: Exception | None) -> None:
-        self._fail(FailureKind.LOST, f"the connection was lost ({exception or 'closed by the node'})")
+        self._fail_pending(FailureKind.LOST, f"the connection was lost ({exception or 'closed by the node'})")
 
     def end(self) -> None:
         """Close the connection once all pending replies have arrived, or have timed out."""
@@ -478,9 +480,9 @@ class Connection:
         """Close immediately. All requests in flight fail with `kind`."""
         if self._transport is not None:
             self._transport.abort()
-        self._fail(kind, message)
+        self._fail_pending(kind, message)
 
-    def _fail(self, kind: FailureKind, message: str) -> None:
+    def _fail_pending(self, kind: FailureKind, message: str) -> None:
         """Fail all requests in flight with `kind`. Those that were not yet written fail as certainly not done."""
         self.blocked = True
         self.node.silent_ms = 0.0

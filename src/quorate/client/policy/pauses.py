@@ -31,7 +31,7 @@ _CONTENDED_PAUSE_ATTEMPTS_MAX: Final = 8
 class Pauses:
     """The pauses between rounds of attempts, until a deadline: each twice as long as the one before."""
 
-    __slots__ = ("_longest_ms", "_rounds", "_shortest_ms", "deadline_ms")
+    __slots__ = ("_longest_ms", "_round_count", "_shortest_ms", "deadline_ms")
 
     def __init__(
         self, deadline_ms: float, shortest_ms: int = RETRY_DELAY_MIN_MS, longest_ms: int = RETRY_DELAY_MAX_MS
@@ -39,7 +39,7 @@ class Pauses:
         self.deadline_ms = deadline_ms
         self._shortest_ms = shortest_ms
         self._longest_ms = longest_ms
-        self._rounds = 0
+        self._round_count = 0
 
     def next_ms(self, now_ms: float, retry_after_ms: float = 0.0) -> float:
         """Return the pause before the next round, or 0 if no time is left. The last round starts just before the
@@ -50,8 +50,8 @@ class Pauses:
         left_ms = self.deadline_ms - ATTEMPT_TIMEOUT_MIN_MS - now_ms
         if left_ms <= retry_after_ms:
             return 0.0
-        self._rounds += 1
-        pause_ms = min(self._longest_ms, self._shortest_ms << min(self._rounds, 16))
+        self._round_count += 1
+        pause_ms = min(self._longest_ms, self._shortest_ms << min(self._round_count, 16))
         # Add jitter, so that calls that failed together do not retry together. The clock's fraction of a millisecond
         # serves as the random number.
         return max(retry_after_ms, min(left_ms, pause_ms * (0.5 + now_ms % 1 / 2)))
@@ -62,7 +62,7 @@ class Pauses:
         left_ms = max(1.0, self.deadline_ms - now_ms)
         if choices == 1:
             return left_ms
-        return min(left_ms / 2, SEED_TIMEOUT_MIN_MS << min(self._rounds, 16))
+        return min(left_ms / 2, SEED_TIMEOUT_MIN_MS << min(self._round_count, 16))
 
 
 def contention_pauses(deadline_ms: float) -> Pauses:
@@ -94,6 +94,7 @@ class UpdateTime:
 
     def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
         self.renews = renews
+        """True if the time limit is extended while other clients keep changing the key."""
         self._total_ms = total_ms
         self._began_ms = now_ms
         self._renews_until_ms = now_ms + CONTENTION_TIMEOUT_MS if renews else now_ms
@@ -160,6 +161,7 @@ class TransactionTime:
         self._conflicts = 0
 
     def request_ms(self, now_ms: float) -> float:
+        """Return the time limit for the transaction's next request."""
         if self._ends_ms is None:
             return CONTENDED_REQUEST_MS
         return max(ATTEMPT_TIMEOUT_MIN_MS, self._ends_ms - now_ms)

@@ -45,21 +45,21 @@ _TIMER_ERROR_MS: Final = 1
 class RetryBudget:
     """Tokens for retries: a burst of `RETRY_TOKENS_MAX`, a tenth of a token for each call, and a slow refill."""
 
-    __slots__ = ("_calls_seen", "_earned_ms", "_tokens", "calls")
+    __slots__ = ("_calls_at_last_refill", "_last_refill_ms", "_tokens", "calls")
 
     def __init__(self) -> None:
         self._tokens = float(RETRY_TOKENS_MAX)
-        self._calls_seen = 0
-        self._earned_ms = 0.0
+        self._calls_at_last_refill = 0
+        self._last_refill_ms = 0.0
         self.calls = 0
         """The number of calls so far. The clients increment it directly, which is cheaper than a method call."""
 
     def spend(self, now_ms: float) -> bool:
         """Take a token for a retry; False if there is none."""
-        earned = (self.calls - self._calls_seen) * RETRY_TOKENS_PER_CALL
-        earned += (now_ms - self._earned_ms) / 1000 * RETRY_TOKENS_PER_S
-        self._calls_seen = self.calls
-        self._earned_ms = now_ms
+        earned = (self.calls - self._calls_at_last_refill) * RETRY_TOKENS_PER_CALL
+        earned += (now_ms - self._last_refill_ms) / 1000 * RETRY_TOKENS_PER_S
+        self._calls_at_last_refill = self.calls
+        self._last_refill_ms = now_ms
         self._tokens = min(RETRY_TOKENS_MAX, self._tokens + earned)
         if self._tokens < 1:
             return False
@@ -74,11 +74,11 @@ class Operation(Generic[NodeT]):
     """The retry state of one call, from its first attempt to its outcome."""
 
     __slots__ = (
-        "_attempts",
+        "_attempt_count",
         "_bucket",
         "_budget",
         "_command",
-        "_failure",
+        "_last_failure",
         "_needs_pause",
         "_next_is_retry",
         "_pauses",
@@ -107,11 +107,11 @@ class Operation(Generic[NodeT]):
         self._pauses = Pauses(started_ms + timeout_ms)
         self._waited_ms = command.waited_ms
         """The part of `command.waited_ms` that has already been added to the deadline."""
-        self._attempts = 0
+        self._attempt_count = 0
         self._next_is_retry = False
         """True if the next attempt is a retry, and costs a token."""
         self._tokens_spent = 0
-        self._failure: AttemptFailure | None = None
+        self._last_failure: AttemptFailure | None = None
         self._needs_pause = False
         """True if an overloaded node has requested a pause that has not started yet."""
         self._tried_nodes: list[NodeT] = []
@@ -128,11 +128,11 @@ class Operation(Generic[NodeT]):
         self._pauses.deadline_ms += self._command.waited_ms - self._waited_ms
         self._waited_ms = self._command.waited_ms
         remaining_ms = self._pauses.deadline_ms - now_ms
-        if self._needs_pause and self._failure is not None:
+        if self._needs_pause and self._last_failure is not None:
             self._needs_pause = False
-            if self._failure.retry_after_ms >= remaining_ms:
+            if self._last_failure.retry_after_ms >= remaining_ms:
                 raise self._final_error()
-            return None, max(1, self._failure.retry_after_ms)
+            return None, max(1, self._last_failure.retry_after_ms)
         if self._next_is_retry and self._budget.spend(now_ms):
             self._next_is_retry = False
             self._tokens_spent += 1
@@ -144,7 +144,7 @@ class Operation(Generic[NodeT]):
         if node is not None:
             far_ms = self._router.far_ms(self._bucket, self._command)
             limit_ms = self._router.attempt_ms(
-                node, self._command, self._timeout_ms, remaining_ms, self._attempts, far_ms
+                node, self._command, self._timeout_ms, remaining_ms, self._attempt_count, far_ms
             )
             return node, limit_ms
         pause_ms = self._pauses.next_ms(now_ms)
@@ -171,12 +171,12 @@ class Operation(Generic[NodeT]):
         if failure.kind is FailureKind.NO_ROOM and self._command.waited_ms > self._waited_ms:
             # The call was only queued in the client while other calls got replies, so this is not a failed attempt.
             return
-        self._attempts += 1
+        self._attempt_count += 1
         self._tried_nodes.append(node)
         # Keep an earlier failure message if the deadline cut this attempt short, because the earlier one explains more.
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
-        self._failure = failure
+        self._last_failure = failure
         if failure.kind in _PERMANENT:
             raise self._final_error()
         self._router.failed(node, failure, attempt_ms, now_ms)
@@ -196,7 +196,7 @@ class Operation(Generic[NodeT]):
 
     def _final_error(self) -> QuorateError:
         """The error for the whole operation, which may differ from that of its last attempt."""
-        verb, failure = self._command.verb, self._failure
+        verb, failure = self._command.verb, self._last_failure
         reasons = list(self._reasons.values())
         trail = (
             "; ".join(reasons[:_REASONS_SHOWN]) or "no node has an address that clients can use. Check client_advertise"

@@ -166,7 +166,7 @@ class _View(Generic[NodeT]):
         self.schemes = schemes
         self._of_bucket = schemes.of_bucket
         self._default = schemes.default
-        self._lists = RegionalLists(ring, regions_of(ring))
+        self._preference_lists = RegionalLists(ring, regions_of(ring))
         self._slots_per_partition = SLOTS // ring.partitions
         self._tables: dict[int, list[tuple[NodeT, ...] | None]] = {}
         """For each placement scheme (see `Schemes`), the replicas of each partition. Entries are computed on first
@@ -181,7 +181,7 @@ class _View(Generic[NodeT]):
         found = table[partition]
         if found is None:
             n, bits, pin = decode_scheme(scheme)
-            numbers = self._lists.serving_lists(self.region, n, bits).replicas(
+            numbers = self._preference_lists.serving_lists(self.region, n, bits).replicas(
                 placement_partition(pin, partition, len(table)), n
             )
             found = table[partition] = tuple(self.by_number[m] for m in numbers if m in self.by_number)

@@ -75,6 +75,8 @@ SUSPECTS_NODE: Final = (
 
 
 class AttemptFailure:
+    """Describes how one attempt at one node has failed."""
+
     __slots__ = ("kind", "message", "retry_after_ms")
 
     def __init__(self, kind: FailureKind, message: str, retry_after_ms: int = 0) -> None:
@@ -119,11 +121,13 @@ class Command:
     ) -> None:
         self.verb = verb
         self.head = head
+        """The encoded command, without the time limit that each attempt appends."""
         self.expects = expects
         """The exact type of a successful reply, such as `bytes` or `list`."""
         self.safety = safety
         self.slot = slot
         self.timed = timed
+        """True if each attempt appends its time limit as a TIMEOUT option."""
         self.also = also
         """A second type that a successful reply may have, if there is one."""
         self.may_be_done = False

@@ -33,8 +33,10 @@ class GatherOperation:
     def __init__(self, peers: Peers, timeout_ms: float, done: Callable[[Answers], None]) -> None:
         self._peers = peers
         self.done = done
+        """Called with the replies when all members have answered or disconnected, or the time is up."""
         self.answers: Answers = {}
         self.awaited: list[int] = []
+        """The members whose replies have not arrived yet."""
         self.reply_kinds: tuple[type, ...] = ()
         self.id = peers.requests.open(self, timeout_ms)
 
@@ -62,12 +64,14 @@ class GatherOperation:
             self._check()
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return no outstanding requests, so that a slow answer never marks its peer as unresponsive."""
         return ()
 
     def on_silent(self, member: int) -> None:
         pass
 
     def on_time(self) -> None:
+        """Handle the timeout: finish with the replies that have arrived."""
         self.awaited.clear()
         self._check()
 

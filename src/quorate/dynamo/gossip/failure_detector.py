@@ -71,6 +71,7 @@ class PeerView(NamedTuple):
     reason: str
     latency_ms: float
     failures: float
+    """The number of timeouts. It decays with `HALF_LIFE_MS`."""
     successes: float
 
 
@@ -80,10 +81,11 @@ class _Peer:
         self.suspected = False
         self.successes = 0.0
         self.failures = 0.0
+        """The number of timeouts. It decays with `HALF_LIFE_MS`."""
         self.latency_ms = 0.0
         self.distance_ms = inf
         """The shortest round trip in the current and the previous window. Infinite until the peer answers."""
-        self.least_ms = inf
+        self.window_min_round_trip_ms = inf
         """The shortest round trip in the current window."""
         self.probe_interval_ms = PROBE_INTERVAL_MIN_MS
         self.probed_at_ms = now_ms
@@ -94,7 +96,7 @@ class FailureDetector:
     """Tracks the health of peers, by member number. Unknown peers are down."""
 
     def __init__(self) -> None:
-        self._peers: dict[int, _Peer] = {}
+        self._health_by_peer: dict[int, _Peer] = {}
         self._stalled_until_ms = 0.0
         self._ticked_at_ms = 0.0
         self._window_began_ms = 0.0
@@ -117,7 +119,7 @@ class FailureDetector:
         """Note a connection to `peer`. If it is a new one, discard all earlier observations of the peer."""
         if self._of(peer, now_ms).connected:
             return  # Keep the measured round trips. Without them, a slow peer would be mistaken for a distant one.
-        state = self._peers[peer] = _Peer(now_ms)
+        state = self._health_by_peer[peer] = _Peer(now_ms)
         state.connected = True
         state.reason = ""
         self._reset_peer_state(peer)
@@ -130,7 +132,7 @@ class FailureDetector:
 
     def forget(self, peer: int) -> None:
         """Discard all state of a peer that has left the cluster."""
-        self._peers.pop(peer, None)
+        self._health_by_peer.pop(peer, None)
         self.bootstrapping.pop(peer, None)
         self.distant.pop(peer, None)
         self.farther.pop(peer, None)
@@ -144,12 +146,12 @@ class FailureDetector:
     def on_answer(self, peer: int, latency_ms: float, weight: int = 1) -> None:
         """Record that `peer` answered after `latency_ms`. Not all answers are timed, so this one stands for `weight` of
         them."""
-        state = self._peers.get(peer)
+        state = self._health_by_peer.get(peer)
         if state is None:
             return
         state.latency_ms += LATENCY_WEIGHT * (latency_ms - state.latency_ms)
-        if latency_ms < state.least_ms:
-            state.least_ms = latency_ms
+        if latency_ms < state.window_min_round_trip_ms:
+            state.window_min_round_trip_ms = latency_ms
             if latency_ms < state.distance_ms:
                 self._lower_distance(peer, state, latency_ms)
         if latency_ms < SLOW_MS or latency_ms - self.distant.get(peer, 0.0) < SLOW_MS:
@@ -168,7 +170,7 @@ class FailureDetector:
 
     def on_result(self, peer: int) -> None:
         """Record a success without a latency, for a forwarded request whose duration depended on other nodes too."""
-        state = self._peers.get(peer)
+        state = self._health_by_peer.get(peer)
         if state is not None:
             state.successes += 1.0
             if state.suspected:
@@ -210,16 +212,18 @@ class FailureDetector:
         elapsed_ms = now_ms - self._ticked_at_ms
         self._ticked_at_ms = now_ms
         factor = 0.5 ** (elapsed_ms / HALF_LIFE_MS)
-        for state in self._peers.values():
+        for state in self._health_by_peer.values():
             state.successes *= factor
             state.failures *= factor
         if now_ms - self._window_began_ms >= DISTANCE_WINDOW_MS:
             self._window_began_ms = now_ms
-            for state in self._peers.values():
-                if state.least_ms < inf:
-                    state.distance_ms, state.least_ms = state.least_ms, inf
+            for state in self._health_by_peer.values():
+                if state.window_min_round_trip_ms < inf:
+                    state.distance_ms, state.window_min_round_trip_ms = state.window_min_round_trip_ms, inf
         self.distant = {
-            peer: JITTER * state.distance_ms for peer, state in self._peers.items() if NEAR_MS < state.distance_ms < inf
+            peer: JITTER * state.distance_ms
+            for peer, state in self._health_by_peer.items()
+            if NEAR_MS < state.distance_ms < inf
         }
         self.slow = self._slow_peers()
         self.farther = self._farther_peers()
@@ -227,7 +231,7 @@ class FailureDetector:
             self.bootstrapping = {peer: until_ms for peer, until_ms in self.bootstrapping.items() if now_ms < until_ms}
 
     def _slow_peers(self) -> dict[int, int]:
-        connected = {peer: state.latency_ms for peer, state in self._peers.items() if state.connected}
+        connected = {peer: state.latency_ms for peer, state in self._health_by_peer.items() if state.connected}
         latencies = {peer: self._minus_round_trip(peer, latency_ms) for peer, latency_ms in connected.items()}
         known = sorted(latencies[peer] for peer, latency_ms in connected.items() if latency_ms > 0.0)
         if len(known) < 2:
@@ -240,7 +244,7 @@ class FailureDetector:
 
     def _farther_peers(self) -> dict[int, int]:
         """Group the peers by distance, and return the rank of each peer outside the nearest group."""
-        known = {peer: state for peer, state in self._peers.items() if state.distance_ms < inf}
+        known = {peer: state for peer, state in self._health_by_peer.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
         farther: dict[int, int] = {}
         group, usual_ms = 0, inf
@@ -259,10 +263,12 @@ class FailureDetector:
         `quiet_ms` is how long each peer has been silent while a request was outstanding. Former members are ignored.
         """
         judged_ms = {
-            peer: self._minus_round_trip(peer, quiet) for peer, quiet in quiet_ms.items() if peer in self._peers
+            peer: self._minus_round_trip(peer, quiet)
+            for peer, quiet in quiet_ms.items()
+            if peer in self._health_by_peer
         }
-        usual_ms = {peer: self._minus_round_trip(peer, self._peers[peer].latency_ms) for peer in judged_ms}
-        others = len(self._peers)
+        usual_ms = {peer: self._minus_round_trip(peer, self._health_by_peer[peer].latency_ms) for peer in judged_ms}
+        others = len(self._health_by_peer)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
             far.clear()  # A single near peer cannot show whose network has failed, so count the far peers too.
@@ -281,7 +287,7 @@ class FailureDetector:
         due = []
         unwell = {*self.suspects, *self.slow, *self.silent}
         for peer in sorted(unwell | self.distant.keys() | self.farther.keys()):
-            state = self._peers[peer]
+            state = self._health_by_peer[peer]
             interval_ms = state.probe_interval_ms if peer in unwell else DISTANT_PROBE_INTERVAL_MS
             if now_ms - state.probed_at_ms >= interval_ms:
                 state.probed_at_ms = now_ms
@@ -292,15 +298,16 @@ class FailureDetector:
 
     def latency_ms(self, peer: int) -> float:
         """Return the moving average of the peer's latency, or 0 if it has never answered."""
-        state = self._peers.get(peer)
+        state = self._health_by_peer.get(peer)
         return state.latency_ms if state is not None else 0.0
 
     def distance_ms(self, peer: int) -> float:
         """Return the peer's shortest recent round trip, or 0 if it has never answered."""
-        state = self._peers.get(peer)
+        state = self._health_by_peer.get(peer)
         return state.distance_ms if state is not None and state.distance_ms < inf else 0.0
 
     def view(self, peer: int, now_ms: float) -> PeerView:
+        """Return the state of `peer` and the reason for it, for status reports."""
         state = self._of(peer, now_ms)
         opinion: State = "down" if not state.connected else "suspected" if state.suspected else "up"
         reason = state.reason
@@ -311,7 +318,7 @@ class FailureDetector:
         return PeerView(opinion, reason, state.latency_ms, state.failures, state.successes)
 
     def _of(self, peer: int, now_ms: float) -> _Peer:
-        state = self._peers.get(peer)
+        state = self._health_by_peer.get(peer)
         if state is None:
-            state = self._peers[peer] = _Peer(now_ms)
+            state = self._health_by_peer[peer] = _Peer(now_ms)
         return state

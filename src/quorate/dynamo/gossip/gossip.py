@@ -131,6 +131,8 @@ GossipMessage = GossipSyn | GossipDigest | GossipStates
 
 
 class GossipResult(msgspec.Struct, frozen=True):
+    """The outcome of handling one gossip message."""
+
     answer: GossipMessage | None = None
     """The message to send back, if any."""
     ring_newer: bool = False
@@ -226,6 +228,7 @@ class StateTable:
         return {number: self._entries[number].state for number in self._members if number in self._entries}
 
     def encoded(self, numbers: Iterable[int]) -> list[tuple[int, bytes]]:
+        """Return (member number, encoded state) for each of `numbers` whose state is known."""
         return [(number, self._entries[number].encoded) for number in numbers if number in self._entries]
 
     @property
@@ -277,8 +280,10 @@ class Gossip:
         The caller gets `generation` from `next_generation`, and must call `set_ring` before the first round.
         """
         self.own = MemberState(number, id, generation, 0, facts)
+        """This node's own state, which it publishes to the others."""
         self._own_encoded = encode_state(self.own)
         self.ring: RingRank = (0, 0)
+        """The rank of the ring that this node uses."""
         self._peers: list[int] = []
         self._is_member = False
         self.table = StateTable()

@@ -44,6 +44,7 @@ class Peers:
 
     @property
     def count(self) -> int:
+        """The number of other members."""
         return len(self._view.other_numbers)
 
     def connected(self, member: int) -> bool:
@@ -57,9 +58,11 @@ class Peers:
         return member not in self.disconnected and member not in self.detector.suspects
 
     def unusable(self) -> list[int]:
+        """Return the other members that are disconnected, or suspected to have failed."""
         return [member for member in self._view.other_numbers if not self.usable(member)]
 
     def first_usable(self, members: tuple[int, ...]) -> int:
+        """Return the first of `members` that is connected and not suspected, or 0 if there is none."""
         return next((member for member in members if self.usable(member)), 0)
 
     def nearest_first(self, members: tuple[int, ...], rotation: int) -> list[int]:
@@ -114,13 +117,16 @@ class Peers:
 
     @property
     def hosts(self) -> dict[int, str]:
+        """Maps each member number to the name of its host."""
         return self._view.hosts
 
     def names(self, numbers: list[int]) -> list[str]:
+        """Return the names of the members with these numbers. An unknown member is shown as "#number"."""
         names = self._view.names
         return [names.get(number, f"#{number}") for number in numbers]
 
     def failure(self, kind: FailureKind, message: str, missing: list[int]) -> Failure:
+        """Build a `Failure` that lists the members in `missing` by name."""
         return Failure(kind, message, self.names(sorted(missing)))
 
     def too_few_replicas(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:

@@ -74,8 +74,10 @@ class Batch(IdBlock):
         self.operations = operations
         self.parts = parts = operations.parts
         self.read = read
+        """True for a batch of gets, and False for a batch of puts."""
         self.member = member
         self.version = parts.view.version
+        """The ring version under which the batch was created."""
         self.is_awaited = True
         """True until `member` has answered the batch, or has disconnected."""
         self.requests: list[Batched] = []
@@ -113,7 +115,7 @@ class Batch(IdBlock):
         ports.count("requests_batched", self.admitted)
         is_sent = ports.transport.send(self.member, message)
         try:
-            self._answer()
+            self._reply_to_clients()
         finally:
             if not is_sent:
                 self.on_disconnected(self.member)
@@ -157,7 +159,7 @@ class Batch(IdBlock):
         if has_confirmed:
             self.outcomes.on_answer(self.member)
         try:
-            self._answer()
+            self._reply_to_clients()
         finally:
             for reply in replies:
                 self._pass_reply_to_operation(reply)
@@ -166,7 +168,7 @@ class Batch(IdBlock):
         dispatch = self.parts.peers.dispatch
         dispatch.on_reply(self.member, reply, dispatch.reply_age_ms)
 
-    def _answer(self) -> None:
+    def _reply_to_clients(self) -> None:
         """Reply to each request that has just reached its quorum. If a callback raises, the others still run."""
         requests = [request for request in self.requests if request.is_waiting and request.lacking <= 0]
         if not requests:
@@ -234,10 +236,12 @@ class Batch(IdBlock):
             table.on_disconnected(member, [request.number for request in self.requests])
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return (member, time sent) for each unanswered request."""
         is_owed = self.is_awaited and not all(request.number for request in self.requests)
         return [(self.member, self.outcomes.started_ms)] if is_owed else []
 
     def on_silent(self, member: int) -> None:
+        """Handle a peer that has stopped responding."""
         if member == self.member and self.is_awaited:
             for operation in self.parts.peers.requests.operations(self.separate_all()):
                 operation.on_silent(member)

@@ -39,6 +39,7 @@ class ReadBatch(PeerRequest, frozen=True, tag=190):
     reads: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=BATCH_REQUESTS_MAX)]
 
     def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
         return LIGHT_BYTES * (1 + len(self.reads))
 
 
@@ -54,6 +55,7 @@ class WriteBatch(PeerMessage, frozen=True, tag=191):
     """Each write is (remaining_ms, key, body, flags, previous_digest)."""
 
     def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
         return LIGHT_BYTES + weigh_writes(self.writes)
 
 

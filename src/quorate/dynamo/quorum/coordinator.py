@@ -36,6 +36,7 @@ from quorate.net.messages import NO_PREVIOUS
 HELD_BACK: Final = "this node's data may be outdated, and is being compared with the other replicas; use another node"
 JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; use another node"
 LEFT: Final = "this node has left the cluster, and cannot reach any replica; use another node"
+"""The error of a node that has left the cluster, and cannot forward a request."""
 
 
 class Coordinator:

@@ -47,8 +47,10 @@ class ForwardOperation:
         self.request: Any = job.request
         self.reply: Callable[[Any], None] = job.reply
         self.version = parts.view.version
+        """The ring version under which the request was forwarded."""
         self.policy = policy
         self.candidates = candidates
+        """The replicas that have not been tried yet, in order of preference."""
         awaits_regions = self.is_put and job.bucket.every_region
         replicas = job.placement.all_replicas if awaits_regions else job.placement.other_read_replicas
         self.patience_ms = parts.peers.patience_ms(replicas)
@@ -60,6 +62,7 @@ class ForwardOperation:
         self.is_target_reported = False
         """True once the failure detector has been told that the target is late."""
         self.may_have_arrived = False
+        """True if an earlier target may have served the request, although no result came."""
         self.is_only_attempt = True
         """True if it is certain that none of the replicas tried earlier has served the request."""
         self.why_unknown = ""
@@ -143,6 +146,7 @@ class ForwardOperation:
                 self._stop_forwarding()
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return (member, time sent) for each unanswered request."""
         if self.job.placement.spans_regions or self.policy.target_may_wait:
             return ()
         return ((self.target, self.sent_ms + self.patience_ms),)
@@ -155,6 +159,7 @@ class ForwardOperation:
             self._next_target()
 
     def on_time(self) -> None:
+        """Handle this operation's timer: the target has not answered in time."""
         self._note_attempt()
         if not self.is_target_reported and not self.policy.target_may_wait:
             self.is_target_reported = True
@@ -244,6 +249,7 @@ class ForwardOperation:
         self.reply(result)
 
     def _finish(self, result: Any) -> None:
+        """End the operation, and reply to the client with `result`."""
         if self.policy.measures_load and not self.patience_ms:
             load, now_ms = self.parts.load, self.parts.ports.clock.monotonic_ms()
             load.concurrency.on_done(now_ms - self.started_ms, now_ms, load.in_flight)

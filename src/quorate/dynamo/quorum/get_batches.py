@@ -35,6 +35,7 @@ class BatchedGet(Batched):
         self.body = b""
         self.record: Record | None = None
         self.is_one_value = False
+        """True if the record has one sibling and nothing else."""
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
@@ -53,6 +54,8 @@ class BatchedGet(Batched):
 
 
 class GetBatch(Batch):
+    """The gets whose digests one peer is asked to confirm, in one `ReadBatch`."""
+
     def __init__(self, operations: Operations, member: int) -> None:
         super().__init__(operations, True, member)
         self.reads: list[tuple[bytes, int]] = []
@@ -81,7 +84,7 @@ class GetBatches:
         self._by_member: dict[int, GetBatch] = {}
         """Each peer's latest batch in `_batches`."""
         self._rotation = 0
-        self._count = self._count_before = 0
+        self._gets_this_iteration = self._count_before = 0
         """The number of gets in this iteration of the event loop, and in the last one that had any. Batching is used
         only if one of the two reaches `batch_requests_min`."""
         self._requests_min = parts.ports.options.batch_requests_min
@@ -92,15 +95,15 @@ class GetBatches:
         parts, placement, key, timeout_ms = self._parts, job.placement, job.key, job.timeout_ms
         if job.r != _R:
             return False
-        if not self._count:
+        if not self._gets_this_iteration:
             parts.ports.scheduler.call_soon(self._end_iteration)
-        self._count += 1
-        if self._count < self._requests_min and self._count_before < self._requests_min:
+        self._gets_this_iteration += 1
+        if self._gets_this_iteration < self._requests_min and self._count_before < self._requests_min:
             return False
         if timeout_ms <= self._timeout_min_ms or parts.bootstrap.may_lack_writes(key):
             return False
         get = BatchedGet(job)
-        if not self._read_here(get):
+        if not self._read_local_record(get):
             return False
         batch = self._batch_for(placement.other_read_replicas)
         if batch is None:
@@ -110,7 +113,7 @@ class GetBatches:
         batch.timeout_ms = max(batch.timeout_ms, timeout_ms)
         return True
 
-    def _read_here(self, get: BatchedGet) -> bool:
+    def _read_local_record(self, get: BatchedGet) -> bool:
         """Load the local record into `get`. Returns False if it is large or unreadable, or its siblings need
         resolving."""
         records = self._parts.storage.records
@@ -146,7 +149,7 @@ class GetBatches:
         return batch
 
     def _end_iteration(self) -> None:
-        self._count_before, self._count, self._rotation = self._count, 0, 0
+        self._count_before, self._gets_this_iteration, self._rotation = self._gets_this_iteration, 0, 0
         if self._batches:
             batches, self._batches, self._by_member = self._batches, [], {}
             for batch in batches:

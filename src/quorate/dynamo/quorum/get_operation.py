@@ -71,6 +71,7 @@ class GetOperation:
         self.parts, self.restart, self.bucket, self.placement, self.key = parts, restart, bucket, placement, key
         self.timeout_ms = timeout_ms
         self.version = parts.view.version
+        """The ring version under which the get runs."""
         self.outcomes = RequestOutcomes(parts, read=True) if outcomes is None else outcomes
         self.id = 0
         self.answered = False
@@ -82,8 +83,9 @@ class GetOperation:
         self.fetching: list[int] = []
         """The members that were asked for their record after they had sent a digest."""
         self.merged = b""
+        """The encoded merge of all answers."""
         self.digest = ABSENT_DIGEST
-        """The digest of `merged`, which is the encoded merge of all answers."""
+        """The digest of `merged`."""
         self.large_bytes = 0
         """The size of the local record if it is large, else 0. It counts against the node's memory limit for
         clients."""
@@ -112,7 +114,7 @@ class GetOperation:
         self.reply = reply
         parts = self.parts
         parts.load.in_flight += 1
-        verdict = self._read_here()
+        verdict = self._read_local_record()
         if self.large_bytes and not parts.load.memory.begin_read(self.large_bytes):
             self._shed()
             return
@@ -132,7 +134,7 @@ class GetOperation:
         if verdict == ASK_ANOTHER:
             self._apply_verdict(ASK_ANOTHER)
         for member in awaited:
-            self._ask(member, self.is_far)
+            self._send_read(member, self.is_far)
 
     def take_over(self, version: int, member: int, digest: int, body: bytes, reply: GetReply) -> None:
         """Continue a batched get on its own. The batch has read `body` locally, and has asked `member`."""
@@ -143,7 +145,7 @@ class GetOperation:
         self.tally.on_answer(own, digest, body)
         self.parts.load.in_flight += 1
 
-    def _read_here(self) -> int:
+    def _read_local_record(self) -> int:
         """Read the local record (on a fallback, the hints), and count it as an answer. Returns the get's next step."""
         storage, key, own = self.parts.storage, self.key, self.parts.ports.number
         try:
@@ -170,10 +172,10 @@ class GetOperation:
             return self.tally.on_failed(own)
         return self.tally.on_incomplete(own, digest, body)
 
-    def _ask(self, member: int, full: bool) -> None:
+    def _send_read(self, member: int, full: bool) -> None:
         ports, placement = self.parts.ports, self.placement
         if member == ports.number:  # This node is bootstrapping, so it asks itself only as a last resort.
-            self._apply_verdict(self._read_here())
+            self._apply_verdict(self._read_local_record())
             return
         remaining_ms = max(1, self.timeout_ms)  # Digests are requested only at the start, so all time is left.
         if full:
@@ -234,19 +236,21 @@ class GetOperation:
         if verdict == FETCH:
             self._fetch()
         elif verdict == ASK_ANOTHER:
-            self._ask(self.tally.take_unasked(), True)
+            self._send_read(self.tally.take_unasked(), True)
         elif verdict == FAIL:
             self._fail()
 
     def _fetch(self) -> None:
+        """Request the full record from the members that have sent only a new digest."""
         for member in self.tally.members_to_fetch():
             if member not in self.fetching:
                 self.fetching.append(member)
-                self._ask(member, True)
+                self._send_read(member, True)
 
     # --- Hedges and retries ---
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return (member, time sent) for each unanswered request."""
         return [(member, self.outcomes.asked_ms(member)) for member in self.tally.awaited]
 
     def on_silent(self, member: int) -> None:
@@ -261,7 +265,7 @@ class GetOperation:
         other = self.tally.unasked[0]
         if other not in silent and other not in self.tally.incomplete and (load.hedges.take() or load.retries.take()):
             self.parts.ports.count("reads_around_silence")
-            self._ask(self.tally.take_unasked(), True)
+            self._send_read(self.tally.take_unasked(), True)
 
     def on_time(self) -> None:
         """Handle this get's timer. It fires first to hedge, then every `retry_ms` to retry, and last at the
@@ -284,11 +288,12 @@ class GetOperation:
             peers.requests.close(self.id)
 
     def _on_slow(self, waited_ms: float, hedge_ms: float, retry_ms: float) -> None:
+        """Ask one more member, as a hedge or a retry, if the budget allows it. Then set the next timer."""
         parts, hedging = self.parts, waited_ms < retry_ms
         budget = parts.load.hedges if hedging else parts.load.retries
         if not self.answered and waited_ms >= hedge_ms and self._may_ask(hedging) and budget.take():
             parts.ports.count("reads_hedged" if hedging else "reads_retried")
-            self._ask(self.tally.take_unasked(), True)
+            self._send_read(self.tally.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms
         parts.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
 
@@ -350,7 +355,7 @@ class GetOperation:
         verdict = WAIT
         for member in self.tally.skip_replica(digest):
             if verdict == ASK_ANOTHER:
-                self._ask(self.tally.take_unasked(), True)
+                self._send_read(self.tally.take_unasked(), True)
             if verdict != FAIL:
                 verdict = self.tally.on_failed(member)
         return self._finish() if verdict == DONE else verdict
@@ -362,6 +367,7 @@ class GetOperation:
         return self._answer(live_result(self.key, record, self.parts.ports.clock.wall_ms()))
 
     def _answer(self, result: GetResult) -> int:
+        """Reply to the client, and repair outdated replicas. An unproved "not found" waits for more answers."""
         if self.tally.incomplete and not result.found and not self.tally.proves_absence():
             return self.tally.await_more_answers()
         self.answered = True
@@ -376,6 +382,7 @@ class GetOperation:
         return DONE
 
     def _fail(self) -> None:
+        """Reply with a failure that names the replicas that did not answer."""
         self.answered = True
         parts = self.parts
         if self.id:

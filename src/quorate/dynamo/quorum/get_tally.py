@@ -16,11 +16,14 @@ from typing import Final
 from quorate.net.messages import ABSENT_DIGEST
 
 WAIT: Final = 0
+"""The next step while too few members have answered: keep waiting."""
 DONE: Final = 1
+"""The next step once R members have answered, and all their records have arrived: reply to the client."""
 FETCH: Final = 2
 """The next step if R members have answered, but some sent only the digest of a record that the coordinator lacks: fetch
 those records from `members_to_fetch()`."""
 FAIL: Final = 3
+"""The next step if too few members can still answer: reply with a failure."""
 ASK_ANOTHER: Final = 4
 """The next step after a replica has failed: ask a member that has not been asked yet."""
 
@@ -44,14 +47,18 @@ class GetTally:
         assert needed >= 1
         self.needed = self.needed_for_absence = needed
         self.awaited = asked
+        """The members that were asked, and have not answered yet."""
         self.unasked = unasked
         self.answers: dict[int, int] = {}
+        """Maps each member that has answered to the digest of its record."""
         self.digests: list[int] = []
         """The distinct digests received so far. Usually there is only one, which means that all answers agree."""
         self.bodies: dict[int, bytes] = {ABSENT_DIGEST: b""}
+        """Maps each digest to its encoded record, once that has arrived."""
         self.incomplete: list[int] = []
         """The members whose answers cannot prove "not found". It is empty in a healthy cluster."""
         self.decided = False
+        """True once the get has its outcome."""
 
     def on_answer(self, member: int, digest: int, body: bytes) -> int:
         """Count an answer. `body` is empty if only the digest was requested, or if the member has no record."""
@@ -143,6 +150,7 @@ class GetTally:
         return [member for member, answered in self.answers.items() if answered != digest]
 
     def verdict(self) -> int:
+        """Return the get's next step: WAIT for more answers, FETCH a record, or DONE."""
         if self.decided or len(self.answers) < self.needed:
             return WAIT
         for digest in self.present_digests():

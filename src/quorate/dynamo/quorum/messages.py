@@ -42,7 +42,9 @@ class Write(PeerRequest, frozen=True, tag=1):
 
     key: StorageKey
     body: Body
+    """The encoded record."""
     flags: Small
+    """A combination of the flags in `dynamo.write_flags`."""
     previous_digest: Annotated[int, Meta(ge=NO_PREVIOUS)] = NO_PREVIOUS
 
     replies = (WriteReply, Conflict)
@@ -63,16 +65,20 @@ class Read(PeerRequest, frozen=True, tag=3):
 
     key: StorageKey
     full: bool
+    """True to request the whole record, and False for its digest only."""
 
     replies = (ReadReply,)
     is_light = True
 
 
 class ForwardReply(PeerMessage, frozen=True, tag=7):
+    """The result of a forwarded get or put."""
+
     id: Count
     result: GetResult | PutResult | Failure
 
     def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
         result = self.result
         if type(result) is not GetResult or (result.collection is not None and result.collection.is_paged):
             return super().weigh()
@@ -90,6 +96,7 @@ class ForwardPlainPut(PeerRequest, frozen=True, tag=6):
     replies = (ForwardReply,)
 
     def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + len(self.request.value)
 
 
@@ -107,7 +114,9 @@ class HintedWrite(PeerRequest, frozen=True, tag=14):
     replica: Number
     key: StorageKey
     body: Body
+    """The encoded record."""
     flags: Small
+    """A combination of the flags in `dynamo.write_flags`."""
 
     replies = (WriteReply, Conflict)
     is_light = True
@@ -118,8 +127,10 @@ class HintedRead(PeerRequest, frozen=True, tag=15):
     """Asks a fallback for the merge of its hints for `key`."""
 
     write_replicas: ReplicaNumbers
+    """The key's replicas, whose hints the fallback must merge."""
     key: StorageKey
     full: bool
+    """True to request the whole record, and False for its digest only."""
 
     replies = (ReadReply,)
     checks_key = True

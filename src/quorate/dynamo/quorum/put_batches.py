@@ -64,6 +64,8 @@ class BatchedPut(Batched):
 
 
 class PutBatch(Batch):
+    """The puts that go to one peer in one `WriteBatch`."""
+
     def __init__(self, operations: Operations, member: int, patience_ms: float) -> None:
         super().__init__(operations, False, member)
         self.writes: list[object] = []
@@ -73,7 +75,7 @@ class PutBatch(Batch):
         """How long the batch waits for its reply. It never exceeds a put's timeout."""
 
 
-def _start(batch: PutBatch, written: bool) -> None:
+def _send_after_commit(batch: PutBatch, written: bool) -> None:
     """Send `batch` after its local commit. If the commit has failed, each put continues as its own operation."""
     batch.is_written = written
     batch.open(batch.patience_ms)
@@ -89,14 +91,16 @@ def _start(batch: PutBatch, written: bool) -> None:
 
 
 class PutBatches:
+    """Collects the puts of one commit into one batch for each peer."""
+
     def __init__(self, operations: Operations) -> None:
         self._operations = operations
         self._parts = parts = operations.parts
         self._commits = parts.storage.commits
         self._by_member: dict[int, PutBatch] = {}
-        self._commit = -1
+        self._commit_number = -1
         """The number of the commit that the batches in `_by_member` wait for."""
-        self._count = self._count_before = 0
+        self._puts_this_commit = self._count_before = 0
         """The number of puts in this commit, and in the last one that had any. Batching is used only if one of the two
         reaches `batch_requests_min`."""
         self._requests_min = parts.ports.options.batch_requests_min
@@ -112,8 +116,8 @@ class PutBatches:
         if not plan.direct or plan.hinted or plan.replicas_without_fallback:
             return False
         self._reset_if_new_commit()
-        self._count += 1
-        if self._count < self._requests_min and self._count_before < self._requests_min:
+        self._puts_this_commit += 1
+        if self._puts_this_commit < self._requests_min and self._count_before < self._requests_min:
             return False
         return not self._commits.holds(put.key)
 
@@ -131,7 +135,7 @@ class PutBatches:
             if batch is None or not batch.has_room():
                 patience_ms = parts.ports.options.retry_ms + parts.peers.patience_ms(put.plan.direct)
                 batch = self._by_member[member] = PutBatch(self._operations, member, patience_ms)
-                self._commits.wait(False, _start, batch)
+                self._commits.wait(False, _send_after_commit, batch)
             batch.add(put, is_first)
             batch.writes.append(write)
             if timeout_ms < batch.patience_ms:
@@ -143,7 +147,7 @@ class PutBatches:
 
         A batch is sent when its commit is written, so a put in an older batch would be sent before it is stored here.
         """
-        if self._commit != self._commits.number:
-            self._commit = self._commits.number
-            self._count_before, self._count = self._count, 0
+        if self._commit_number != self._commits.number:
+            self._commit_number = self._commits.number
+            self._count_before, self._puts_this_commit = self._puts_this_commit, 0
             self._by_member.clear()

@@ -70,6 +70,7 @@ class PutOperation:
         """Maps each fallback to the replica that it replaces."""
         self.tally.joint = self._joint_tally() if record.placement.sides else None
         self.version = parts.view.version
+        """The ring version under which the put runs."""
         self.covered: list[int] = []
         """The replicas that have acknowledged, directly or through a fallback. Tracked only if fallbacks are used."""
         self.unhinted: list[int] = []
@@ -177,6 +178,7 @@ class PutOperation:
     # --- Replication ---
 
     def _send(self) -> None:
+        """Send the record to the replicas and fallbacks of the plan, and keep hints for replicas with neither."""
         send, message = self.parts.ports.transport.send, self._first_message()
         planned = list(self.hinted.items()) if self.hinted else []
         for member in self.plan.direct:
@@ -228,6 +230,7 @@ class PutOperation:
         self._on_lost(member)
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """Return (member, time sent) for each unanswered request."""
         own = self.parts.ports.number
         return [
             (member, self.outcomes.asked_ms(member)) for member in self.tally.awaited if member != own and self.sent
@@ -254,6 +257,7 @@ class PutOperation:
         self._apply_verdict(verdict, slow)
 
     def _on_slow(self, slow: list[int], left_ms: float) -> None:
+        """Ask fallbacks in place of the `slow` replicas, and set the timer for the deadline."""
         for member in slow:
             if member in self.placement.write_replicas and not self.tally.decided:
                 self._ask_fallback(member, needs_budget=True)
@@ -292,6 +296,7 @@ class PutOperation:
         return True
 
     def _send_hinted(self, member: int, replica: int) -> None:
+        """Send the record to the fallback `member`, as a hint for `replica`."""
         message = HintedWrite(self.id, max(1, self._left_ms()), self.version, replica, self.key, self.body, self.flags)
         if not self.parts.ports.transport.send(member, message):
             self._on_lost(member)
@@ -330,6 +335,7 @@ class PutOperation:
         self._answer(self.result, self.tally.awaited)
 
     def _answer(self, result: PutResult | Failure, awaited: Sequence[int]) -> None:
+        """Record the put's latency and outcome, and reply to the client."""
         load, weight = self.parts.load, self.outcomes.weight
         load.in_flight -= 1
         if weight:
@@ -351,6 +357,7 @@ class PutOperation:
         self.body = b""
 
     def _left_ms(self) -> int:
+        """Return the time that is left until the put's deadline."""
         return int(self.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.outcomes.started_ms))
 
     # --- A change of the ring ---
@@ -386,6 +393,7 @@ class PutOperation:
             successor.on_earlier_commit(self.committed)
 
     def _why_no_restart(self, bucket: BucketView) -> str:
+        """Return why the put cannot be resent under the new ring, or "" if it can. Subclasses override this."""
         return ""
 
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:

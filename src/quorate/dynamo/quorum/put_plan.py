@@ -32,11 +32,13 @@ class PutPlan:
         """The replica for which the coordinator's own copy counts: the coordinator itself or, if it is a fallback, the
         replica that it replaces. 0 if its copy does not count."""
         self.direct = direct
+        """The other replicas that get the put themselves, and not through a fallback."""
         self.hinted = hinted
         """Maps each fallback to the replica that it replaces."""
         self.targets = (*direct, *hinted)
         self.replicas_without_fallback = replicas_without_fallback
         self.unusable = unusable
+        """The other replicas that are disconnected, or suspected to have failed."""
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
         gone: Sequence[int] = () if strict else replicas_without_fallback
@@ -52,9 +54,9 @@ class PutPlan:
 def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
     """Plan a put that this node coordinates: as a replica, or as a fallback if no replica can be reached."""
     if not placement.coordinates:
-        return _plan(peers, placement, strict, 0, as_fallback=not strict)
+        return _build_plan(peers, placement, strict, 0, as_fallback=not strict)
     if peers.disconnected or peers.detector.suspects:
-        return _plan(peers, placement, strict, peers.own_number)
+        return _build_plan(peers, placement, strict, peers.own_number)
     healthy: PutPlan | None = placement.healthy_plan
     if healthy is None or healthy.strict != strict:
         others = placement.other_write_replicas
@@ -64,10 +66,12 @@ def plan_put(peers: Peers, placement: Placement, strict: bool) -> PutPlan:
 
 def plan_record(peers: Peers, placement: Placement, strict: bool, is_stored_here: bool) -> PutPlan:
     """Choose the nodes that get an existing record, for example when a put is resent under a newer ring."""
-    return _plan(peers, placement, strict, peers.own_number if is_stored_here else 0)
+    return _build_plan(peers, placement, strict, peers.own_number if is_stored_here else 0)
 
 
-def _plan(peers: Peers, placement: Placement, strict: bool, own_replica: int, as_fallback: bool = False) -> PutPlan:
+def _build_plan(
+    peers: Peers, placement: Placement, strict: bool, own_replica: int, as_fallback: bool = False
+) -> PutPlan:
     others = placement.other_write_replicas
     direct = [member for member in others if peers.usable(member)]
     unusable = [member for member in others if member not in direct]

@@ -29,10 +29,14 @@ class PutTally:
     def __init__(self, needed: int, coordinator: int, others: tuple[int, ...]) -> None:
         assert needed >= 1
         self.needed = needed
+        """The number of acknowledgements that the put needs: W."""
         self.awaited = [coordinator, *others]
         self.acknowledged = 0
+        """The number of nodes that have stored the put."""
         self.failed: list[int] = []
+        """The nodes that have refused the put, or cannot be reached."""
         self.decided = False
+        """True once the put has succeeded or failed."""
         self.joint: JointPutTally | None = None
         """Counts the old and the new replicas separately while a ring change moves the partition. Otherwise None."""
 
@@ -111,12 +115,15 @@ class JointPutTally:
         """`needed` is W for the old and for the new replicas. `gone` lists unreachable replicas without a fallback."""
         assert len(needed) == len(sides) and min(needed) >= 1
         self.needed = needed
+        """The number of copies that each side needs."""
         self.sides = sides
+        """The replicas before and after the ring change."""
         self.replica_of = replica_of
         """Maps each node that was asked to the replica that it counts for, or to 0 if none."""
         self.covered: list[int] = []
         """For each acknowledged copy, the replica that it counts for."""
         self.gone = list(gone)
+        """The unreachable replicas that have no fallback."""
         self.hosts = hosts or {}
 
     def suffice(self, awaited: Sequence[int]) -> bool:

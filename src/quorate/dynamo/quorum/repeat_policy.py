@@ -29,6 +29,7 @@ class RepeatPolicy:
     def __init__(self, is_put: bool) -> None:
         self._is_put: Final = is_put
         self.result_kind: object = PutResult if is_put else GetResult
+        """The type that a successful result must have."""
         self.is_repeatable = not is_put
         self.measures_load = False
         """True if slow replies lower this node's concurrency limit. Set if only the target can serve the request."""
@@ -38,6 +39,7 @@ class RepeatPolicy:
         """True if the target may delay its answer on purpose, so that a late answer is no sign of a failure."""
 
     def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
+        """Build the message that forwards `request`. `number` is its request id."""
         if self._is_put:
             return ForwardPlainPut(number, remaining_ms, ring_version, request)
         return ForwardGet(number, remaining_ms, ring_version, request)

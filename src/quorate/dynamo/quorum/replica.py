@@ -147,6 +147,7 @@ class Replica:
             self._send(member, WriteReply(message.id, _READ_ONLY))
 
     def _keep_hint(self, member: int, message: HintedWrite, age_ms: float, record: Record) -> None:
+        """Store the record of `message` as a hint, and acknowledge it once it is committed."""
         origin, hints = (member, message.id), self._parts.storage.hints
         hints.keep(message.replica, message.key, message.body, message.flags, 0, self._on_committed, origin)
 

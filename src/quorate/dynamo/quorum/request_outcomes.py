@@ -15,44 +15,52 @@ from quorate.dynamo.requests import GetResult
 class RequestOutcomes:
     """Records when each member of one operation was asked, and which timeouts were already reported."""
 
-    __slots__ = ("_asked_late_ms", "_asked_ms", "_parts", "_read", "_reported", "started_ms", "weight")
+    __slots__ = (
+        "_asked_ms",
+        "_asked_ms_by_late_member",
+        "_is_read",
+        "_parts",
+        "_reported_timeouts",
+        "started_ms",
+        "weight",
+    )
 
     def __init__(self, parts: Parts, read: bool, weight: int = -1) -> None:
         """`weight` is how many requests this one represents in the timed sample. By default, `Load` chooses it."""
         self._parts = parts
-        self._read = read
+        self._is_read = read
         self.weight = parts.load.observation_weight(read) if weight < 0 else weight
         """How many requests this one represents in the sample, or 0 if it is not timed."""
         self.started_ms = parts.ports.clock.monotonic_ms()
         self._asked_ms = self.started_ms
-        self._asked_late_ms: dict[int, float] | None = None
-        self._reported: list[int] | None = None
+        self._asked_ms_by_late_member: dict[int, float] | None = None
+        self._reported_timeouts: list[int] | None = None
 
     def split_off(self, weight: int) -> RequestOutcomes:
         """Return a separate `RequestOutcomes` for a request that leaves its batch. `weight` is that request's share of
         the latency sample, which the batch no longer counts."""
         self.weight -= weight
-        own = RequestOutcomes(self._parts, self._read, weight)
+        own = RequestOutcomes(self._parts, self._is_read, weight)
         own.started_ms = own._asked_ms = self.started_ms
         return own
 
     def ask_all_again(self) -> None:
         """Restart every member's timer, because the operation sends them all another request."""
         self._asked_ms = self._parts.ports.clock.monotonic_ms()
-        self._asked_late_ms = None
+        self._asked_ms_by_late_member = None
 
     def asked_late(self, member: int) -> None:
         """Start the timer of `member` now, because it was asked later than the others."""
-        if self._asked_late_ms is None:
-            self._asked_late_ms = {}
-        self._asked_late_ms[member] = self._parts.ports.clock.monotonic_ms()
+        if self._asked_ms_by_late_member is None:
+            self._asked_ms_by_late_member = {}
+        self._asked_ms_by_late_member[member] = self._parts.ports.clock.monotonic_ms()
 
     def on_answer(self, member: int) -> None:
         parts = self._parts
         if self.weight or member in parts.peers.detector.suspects:
             now_ms = parts.ports.clock.monotonic_ms()
             waited_ms = now_ms - self.asked_ms(member)
-            parts.peers.on_round_trip(member, self._read, waited_ms, self.weight or 1, now_ms)
+            parts.peers.on_round_trip(member, self._is_read, waited_ms, self.weight or 1, now_ms)
 
     def report_timeouts(self, awaited: Sequence[int], now_ms: float) -> None:
         """Report each overdue member of `awaited` to the failure detector, once. Distant members get more time."""
@@ -63,14 +71,14 @@ class RequestOutcomes:
             due_ms = parts.ports.options.retry_ms + distant.get(member, 0.0)
             if member == parts.ports.number or waited_ms < due_ms:
                 continue
-            if self._reported is None:
-                self._reported = []
-            if member not in self._reported:
-                self._reported.append(member)
+            if self._reported_timeouts is None:
+                self._reported_timeouts = []
+            if member not in self._reported_timeouts:
+                self._reported_timeouts.append(member)
                 parts.peers.detector.on_timeout(member, waited_ms, now_ms)
 
     def asked_ms(self, member: int) -> float:
-        late = self._asked_late_ms
+        late = self._asked_ms_by_late_member
         return self._asked_ms if late is None else late.get(member, self._asked_ms)
 
 

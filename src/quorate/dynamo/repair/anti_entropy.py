@@ -44,7 +44,8 @@ class AntiEntropy:
         self._exchange: Exchange | None = None
         self._is_paused = False
         self._due_ms = self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS)
-        self._count = 0
+        """The monotonic time at which the next exchange is due."""
+        self._exchange_count = 0
         self._last_with: dict[int, int] = {}
         """Maps each peer to the sequence number of the last exchange with it. Reconnecting removes a peer's entry."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
@@ -79,8 +80,8 @@ class AntiEntropy:
         assert self._exchange is None, "one exchange at a time"
         self._exchange, peer = exchange, exchange.peer
         self._damage.on_exchange()
-        self._count += 1
-        self._last_with[peer] = self._count
+        self._exchange_count += 1
+        self._last_with[peer] = self._exchange_count
         try:
             figures = await exchange.run()
         finally:
@@ -141,7 +142,7 @@ class AntiEntropy:
 
     def _progress(self) -> str:
         if self._exchange is None:
-            return f"exchanges: {self._count:,}"
+            return f"exchanges: {self._exchange_count:,}"
         return f"comparing with {self._peers.names([self._exchange.peer])[0]}"
 
     async def _exchange_if_due(self) -> float:
@@ -154,6 +155,7 @@ class AntiEntropy:
         return TICK_MS
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
+        """Create the next periodic exchange, with the first of `peers`."""
         return self.exchange(peers[0], self.note, periodic=True)
 
     def _partners(self) -> list[int]:

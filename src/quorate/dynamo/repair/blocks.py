@@ -29,6 +29,8 @@ Block = Sequence[tuple[bytes, bytes]]
 
 
 class BlockMerge:
+    """Merges one block of a peer's records into the local store."""
+
     def __init__(self, view: ClusterView, storage: Storage, block: Block) -> None:
         self._view = view
         self._storage = storage

@@ -90,12 +90,15 @@ class PartitionFigures:
     """The progress of an exchange in one Merkle tree: that of `partition` for the group of buckets `n`."""
 
     n: int
+    """The scheme of the tree: the group of buckets that it covers (`dynamo.ring.schemes`)."""
     partition: int
     whole: bool
     """False if the peer's own copy is still bootstrapping."""
     is_transfer: bool = False
     received: int = 0
+    """The number of records received from the peer."""
     sent: int = 0
+    """The number of records sent to the peer."""
     left_out: int = 0
     """The number of records that this exchange could not send to the peer, or could not store locally."""
     immovable: int = 0
@@ -117,7 +120,9 @@ class ExchangeFigures:
     failed: int = 0
     equal_but_for_immovable: list[PartitionFigures] = field(default_factory=list)
     received: int = 0
+    """The number of records received from the peer."""
     sent: int = 0
+    """The number of records sent to the peer."""
     payload_bytes: int = 0
     """The bytes of tree hashes, keys, digests and records that were sent and received."""
     ended_because: str = ""
@@ -125,6 +130,7 @@ class ExchangeFigures:
 
     @property
     def complete(self) -> bool:
+        """True if the exchange was not abandoned, and all shared partitions are now equal."""
         return not self.ended_because and self.compared == self.shared
 
 
@@ -171,6 +177,7 @@ class Exchange:
         self._in_progress: set[int] = set()
         """The partitions whose differences are being repaired."""
         self.figures = ExchangeFigures()
+        """The results of this exchange so far."""
 
     async def run(self) -> ExchangeFigures:
         figures = self.figures
@@ -248,7 +255,7 @@ class Exchange:
         if not ready:
             return []
         roots = _pack_sums([trees.root(partition, n) for partition in ready])
-        reply = await self._ask(TreeRootsReply, TreeRoots, n, ready, roots)
+        reply = await self._ask_peer(TreeRootsReply, TreeRoots, n, ready, roots)
         self.figures.payload_bytes += len(roots) + 3 * (len(ready) + len(reply.differing) + len(reply.unhashed))
         differing, unhashed = set(reply.differing), set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
@@ -304,7 +311,7 @@ class Exchange:
         for width in widths(self._leaf_count):
             asked = children(nodes, above, width)
             sums = _pack_sums(self._tree(found).sums(width, asked))
-            reply = await self._ask(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
+            reply = await self._ask_peer(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
             self.figures.payload_bytes += len(sums) + 3 * (len(asked) + len(reply.differing))
             differing = set(reply.differing)
             above, nodes = width, [number for number in asked if number in differing]
@@ -334,7 +341,7 @@ class Exchange:
         """
         changes = RecentChanges(self._parts, found.n, found.partition, leaves)
         latest = await changes.latest_keys(depth)
-        reply = await self._ask(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
+        reply = await self._ask_peer(RecentKeysReply, RecentKeys, found.n, found.partition, leaves, depth, latest)
         theirs = dict(reply.entries)
         self.figures.payload_bytes += sum(map(len, [*latest, *theirs])) + _ENCODED_DIGEST_BYTES * (
             len(theirs) + len(leaves)
@@ -373,7 +380,7 @@ class Exchange:
                 keys, limit = keys[:keys_max], keys[keys_max - 1]
         upto = await scan.visit_records(after, limit, see, keys)
         request = partial(ChosenKeys, keys=keys) if keys is not None else FillKeys if found.is_transfer else LeafKeys
-        reply = await self._ask(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
+        reply = await self._ask_peer(LeafKeysReply, request, found.n, found.partition, leaves, after, upto, entries)
         inside = reply.covered.startswith(found.partition.to_bytes(2, "big"))
         if reply.covered and (not inside or reply.covered <= after or (upto and reply.covered > upto)):
             raise _ExchangeGivenUp("the peer's reply covers keys outside the requested range")
@@ -491,7 +498,7 @@ class Exchange:
         version, timeout_ms = self.ring_version, EXCHANGE_TIMEOUT_MS
         return answer(self._parts.peers, self.peer, lambda id: kind(id, timeout_ms, version, *fields), timeout_ms)
 
-    async def _ask(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
+    async def _ask_peer(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
         """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
         self._check_still_valid()
         reply = await self._request(kind, *fields)

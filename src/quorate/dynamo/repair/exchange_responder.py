@@ -49,6 +49,8 @@ _Question = TreeRoots | TreeSums | KeyList | RecentKeys
 
 
 class ExchangeResponder:
+    """Handles the anti-entropy requests that peers send to this node."""
+
     def __init__(
         self, parts: Parts, delivers_to: Callable[[int], bool], is_incomplete: Callable[[int, int], bool]
     ) -> None:
@@ -80,7 +82,7 @@ class ExchangeResponder:
         _check_numbers(partitions, self._view.ring.partitions)
         if message.ring_version != self._view.version and self._parts.rings.admits(member, message, age_ms) is None:
             return  # The peer's ring is newer. `admits` delivers the request again once this node has that ring.
-        status = self._refusal(message)
+        status = self._exchange_status(message)
         busy = self._delivers_to(member)
         differing: list[int] = []
         unhashed: list[int] = []
@@ -103,7 +105,7 @@ class ExchangeResponder:
         if message.width not in widths(self._storage.trees.leaf_count) or len(sums) != 8 * len(nodes):
             raise PeerError("a peer sent an invalid hash tree level, or the wrong number of hashes for it")
         _check_numbers(nodes, message.width)
-        status = self._refusal(message)
+        status = self._exchange_status(message)
         if status == Status.OK:
             status = self._partition_status(message.n, message.partition)
         differing: list[int] = []
@@ -122,7 +124,7 @@ class ExchangeResponder:
                 f"a peer listed {len(message.entries)} keys in one message; the limit is {EXCHANGE_KEYS_MAX}"
             )
         if (status := self._refusal_to_read(message)) == Status.OK:
-            self._answer(member, self._compare(message))
+            self._reply_when_done(member, self._compare(message))
         else:
             self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
 
@@ -131,12 +133,12 @@ class ExchangeResponder:
             return
         _check_numbers(message.leaves, self._storage.trees.leaf_count)
         if (status := self._refusal_to_read(message)) == Status.OK:
-            self._answer(member, self._list_recent(message))
+            self._reply_when_done(member, self._list_recent(message))
         else:
             self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
 
     def _refusal_to_read(self, message: KeyList | RecentKeys) -> Status:
-        status = self._refusal(message)
+        status = self._exchange_status(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
         if status == Status.OK and message.partition in self._parts.bootstrap.held_back:
@@ -145,7 +147,7 @@ class ExchangeResponder:
             status = Status.OVERLOADED
         return status
 
-    def _answer(self, member: int, work: Coroutine[Any, Any, PeerReply]) -> None:
+    def _reply_when_done(self, member: int, work: Coroutine[Any, Any, PeerReply]) -> None:
         self._answers_in_progress += 1
 
         def done(reply: PeerReply) -> None:
@@ -210,7 +212,7 @@ class ExchangeResponder:
         self._ports.count("expired_requests_dropped")
         return True
 
-    def _refusal(self, message: _Question) -> Status:
+    def _exchange_status(self, message: _Question) -> Status:
         """Return the status with which this node refuses the exchange, or OK if it takes part."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING

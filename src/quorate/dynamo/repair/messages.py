@@ -23,6 +23,7 @@ class TreeRootsReply(PeerReply, frozen=True, tag=19):
 
     differing: Partitions
     unhashed: Partitions
+    """The partitions that cannot be compared now, for example because a tree is being rebuilt."""
     unfilled: Partitions = []
     """The partitions that the replying node is still bootstrapping."""
 
@@ -34,6 +35,7 @@ class TreeRoots(PeerRequest, frozen=True, tag=18):
     """Asks a peer to compare the Merkle roots of `partitions`. `roots` has 8 big-endian bytes for each."""
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partitions: Partitions
     roots: Sums
 
@@ -53,6 +55,7 @@ class TreeSums(PeerRequest, frozen=True, tag=20):
     """Asks a peer to compare `nodes` in the tree level that is `width` nodes wide. `sums` has their 8-byte hashes."""
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partition: Partition
     width: Small
     nodes: Partitions
@@ -73,9 +76,12 @@ class LeafKeysReply(PeerReply, frozen=True, tag=23):
     records: Annotated[list[tuple[StorageKey, Body]], Meta(max_length=BLOCK_RECORDS_MAX)]
     """There are at most `EXCHANGE_RECORDS_MAX` records, unless the request was a `FillKeys`."""
     wanted: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
+    """The keys whose records the replying node needs from the asker."""
     covered: Bound
+    """The last storage key that this reply covers. Empty if it covers the whole range."""
 
     def weigh(self) -> int:
+        """Return an upper bound on the size of the encoded message, in bytes."""
         records_bytes = sum(map(len, chain.from_iterable(self.records))) + _PAIR_BYTES * len(self.records)
         return LIGHT_BYTES + records_bytes + sum(map(len, self.wanted)) + _PAIR_BYTES * len(self.wanted)
 
@@ -90,11 +96,15 @@ class LeafKeys(PeerRequest, frozen=True, tag=22):
     """
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partition: Partition
     leaves: Partitions
     after: Bound
+    """The storage key after which the compared range starts."""
     upto: Bound
+    """The last storage key of the compared range. Empty means the end of the partition."""
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+    """The storage key and digest of each of the sender's records in the range."""
 
     replies = (LeafKeysReply,)
 
@@ -106,11 +116,15 @@ class FillKeys(PeerRequest, frozen=True, tag=170):
     """Like `LeafKeys`, for a partition that the sender is bootstrapping. Empty `leaves` mean all leaves."""
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partition: Partition
     leaves: Partitions
     after: Bound
+    """The storage key after which the compared range starts."""
     upto: Bound
+    """The last storage key of the compared range. Empty means the end of the partition."""
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+    """The storage key and digest of each of the sender's records in the range."""
 
     replies = (LeafKeysReply,)
 
@@ -122,11 +136,15 @@ class ChosenKeys(PeerRequest, frozen=True, tag=236):
     """Like `LeafKeys`, but only `keys` are compared, so the peer need not scan the range."""
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partition: Partition
     leaves: Partitions
     after: Bound
+    """The storage key after which the compared range starts."""
     upto: Bound
+    """The last storage key of the compared range. Empty means the end of the partition."""
     entries: Annotated[list[tuple[StorageKey, Hash]], Meta(max_length=EXCHANGE_KEYS_MAX)]
+    """The storage key and digest of each of the sender's records in the range."""
     keys: Annotated[list[StorageKey], Meta(max_length=EXCHANGE_KEYS_MAX)]
 
     replies = (LeafKeysReply,)
@@ -152,6 +170,7 @@ class RecentKeys(PeerRequest, frozen=True, tag=237):
     """Lists up to `depth` of the sender's most recently changed keys in each of `leaves` (`recent_changes`)."""
 
     n: Count
+    """The scheme of the tree: the group of buckets that it covers."""
     partition: Partition
     leaves: Annotated[list[Partition], Meta(max_length=EXCHANGE_LEAVES_MAX)]
     depth: Annotated[int, Meta(ge=1, le=JOURNAL_SEGMENTS_MAX)]

@@ -80,6 +80,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def pin(self) -> int | None:
+        """The partition to which the bucket is pinned, or None if it is spread over all members."""
         return None if self.pinned_to is UNSET else self.pinned_to
 
     @property
@@ -202,6 +203,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         )
 
     def with_quorum_of(self, other: BucketSettings) -> BucketSettings:
+        """Return these settings with the n, r, w, regions and placement of `other`."""
         return msgspec.structs.replace(
             self, n=other.n, r=other.r, w=other.w, regions=other.regions, placement=other.placement
         )

@@ -62,14 +62,15 @@ class PreferenceLists:
         """For each partition, the lowest partition from which a clockwise walk meets the members in the same order."""
         if len(self._labels) <= FEW_MEMBERS_MAX:
             self.first_with_same_walk = first_equal(_walks(ring.owners, self._anchors[-1]))
-        self._lists: dict[int, list[PreferenceList | None]] = {}
+        self._cached_lists_by_n: dict[int, list[PreferenceList | None]] = {}
         self._replicas: dict[int, list[Replicas | None]] = {}
 
     def of(self, partition: int, n: int) -> PreferenceList:
-        lists = self._lists.get(n)
+        """Return the preference list of `partition` for `n` replicas."""
+        lists = self._cached_lists_by_n.get(n)
         if lists is None:
             _check_count(n)
-            lists = self._lists[n] = [None] * len(self._owners)
+            lists = self._cached_lists_by_n[n] = [None] * len(self._owners)
         assert partition >= 0, f"the ring has no partition {partition}"
         partition = self.first_with_same_walk[partition]
         found = lists[partition]

@@ -91,6 +91,7 @@ class BucketView:
         """True if a write is acknowledged only when every region has stored it."""
         self.ttl_ms = properties.ttl * 1000
         self.synced = properties.durability == "fsync"
+        """True for `durability=fsync`: a write is acknowledged only after an fsync."""
         self.last_write_wins = properties.conflicts == "lww"
         self.serialised = properties.serialised
         """True for `conflicts=none`: consensus decides each write."""
@@ -148,6 +149,7 @@ class ClusterView:
         self.quorums: list[Quorum] = []
         """Every combination of N, R and W that a bucket has."""
         self._placements: dict[Scheme, list[Placement]] = {}
+        """Maps each scheme to the placements of all partitions."""
         self._set_ring(ring)
 
     def _set_ring(self, ring: StagedRing) -> None:
@@ -180,6 +182,7 @@ class ClusterView:
         return [Placement(self._self_number, one.replicas, one.replicas, one.fallbacks) for one in found]
 
     def _on_read_side(self, quorum: Quorum) -> Quorum:
+        """Return the quorum that reads use now. A subclass returns the old one during a ring change."""
         return quorum
 
     def bucket(self, bucket: bytes) -> BucketView:
@@ -206,6 +209,7 @@ class ClusterView:
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 
     def named(self) -> dict[bytes, BucketView]:
+        """Return the views of the buckets that have settings of their own, by name."""
         return {name: view for name, view in self._views.items() if name != DEFAULTS}
 
     @property

@@ -68,10 +68,10 @@ class HintStore:
         self._has_saved_totals = saved is not None
         if saved is not None and has_whole_batches(engine):
             for replica, hints, size_bytes in msgspec.msgpack.decode(saved):
-                self._count(replica, hints, size_bytes)
+                self._update_backlog(replica, hints, size_bytes)
         else:
             for stored_key, stored in engine.bulk_scan(Space.HINTS, b"", b"\xff\xff\xff"):
-                self._count(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
+                self._update_backlog(split_hint_key(stored_key)[0], 1, len(stored_key) + len(stored))
 
     def keep(
         self,
@@ -90,7 +90,7 @@ class HintStore:
         Raises `Overloaded` if a size limit is reached, and `PeerError` if `body` is not a record.
         """
         stored_key = hint_key(replica, key)
-        old, old_bytes = self._read(stored_key)
+        old, old_bytes = self._read_hint(stored_key)
         new = DecodedHint(Hint(flags & ~(FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS), actor, body), record_of_peer(body))
         self._values.require(key, new.record)
         if old is not None:
@@ -168,7 +168,7 @@ class HintStore:
         actor = 0
         known: dict[Actor, int] = {}
         for replica in replicas:
-            found, _ = self._read(hint_key(replica, key))
+            found, _ = self._read_hint(hint_key(replica, key))
             if found is not None:
                 record = found.record if record is None else self._values.merged(key, record, found.record)
                 if replica == actor_of:
@@ -185,7 +185,7 @@ class HintStore:
             self._commits.write_hint_if_queued(hint_key(replica, key))
         return self.held(replicas, key)[0]
 
-    def _read(self, stored_key: bytes) -> tuple[DecodedHint | None, int]:
+    def _read_hint(self, stored_key: bytes) -> tuple[DecodedHint | None, int]:
         """Return the hint and the bytes that it and its key occupy. The hint is None if it is absent or damaged."""
         stored = self._commits.get_hint(stored_key)
         if stored is None:
@@ -202,7 +202,7 @@ class HintStore:
     def _add(self, replica: int, hints: int, size_bytes: int) -> None:
         """Update the number and size of the hints for `replica`. The caller queues the hint itself in the same
         batch."""
-        self._count(replica, hints, size_bytes)
+        self._update_backlog(replica, hints, size_bytes)
         if self.size_bytes > _SCANNED_BYTES_MAX:
             totals = [(number, backlog.hints, backlog.size_bytes) for number, backlog in self.by_replica.items()]
             self._commits.put_meta(_TOTALS_KEY, sealed(msgspec.msgpack.encode(totals)))
@@ -210,7 +210,7 @@ class HintStore:
             self._commits.put_meta(_TOTALS_KEY, None)
         self._has_saved_totals = self.size_bytes > _SCANNED_BYTES_MAX
 
-    def _count(self, replica: int, hints: int, size_bytes: int) -> None:
+    def _update_backlog(self, replica: int, hints: int, size_bytes: int) -> None:
         backlog = self.by_replica.get(replica)
         if backlog is None:
             backlog = self.by_replica[replica] = Backlog(self._ports.clock.monotonic_ms())

@@ -26,6 +26,7 @@ from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.documents import opened, sealed
 
 PREFIX: Final = b"tree:"
+"""The prefix of the keys of all journal rows, segments and checkpoints."""
 ROWS: Final = b"tree:j"
 _ROW_OVERHEAD_BYTES: Final = 128
 """Added to the size of each journal row, so that the limit on the journal's size also covers the fixed cost of
@@ -79,6 +80,7 @@ class Journal:
         self._commits.journal_row = self.take_row
 
     def add(self, key: bytes, delta: object) -> None:
+        """Record a change of `key`. `delta` is its old digest XOR its new one."""
         partition = key[0] << 8 | key[1]
         self.is_unsaved[partition] = True
         if self._request_checkpoint is not None:

@@ -111,6 +111,7 @@ class Forest:
             self.set_leaves(partition, theirs)
 
     def empty(self, partition: int) -> bool:
+        """True if all hashes in the tree of `partition` are zero, as they are without records."""
         start = partition * self.leaf_count
         return not self.roots[partition] and self._leaves[start : start + self.leaf_count] == self._zero_leaves
 

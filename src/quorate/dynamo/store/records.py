@@ -55,7 +55,7 @@ class RecordStore:
         self._hybrid_clock = hybrid_clock
         self._values = values
         self._clock = ports.clock
-        self._count = ports.count
+        self._count_event = ports.count
         self.damage = StoreDamage()
 
     def read(self, key: bytes, remember: bool = True) -> Stored | None:
@@ -104,7 +104,7 @@ class RecordStore:
 
     def on_damaged(self, key: bytes) -> None:
         """Report that the record under `key` failed its checksum. The Merkle trees drop it, so repair restores it."""
-        self._count("records_damaged")
+        self._count_event("records_damaged")
         self._cache.forget(key)
         if self._trees.on_record_damaged(key):
             log.error("a stored record is damaged, and will be repaired if another replica has it (key %r)", key)
@@ -125,7 +125,7 @@ class RecordStore:
         try:
             return self._values.decode(key, body)
         except msgspec.DecodeError as error:
-            self._count("records_unreadable")
+            self._count_event("records_unreadable")
             log.error("a stored record cannot be read, and counts as lost (key %r): %s", key, error)
             return None
 
@@ -254,7 +254,7 @@ class RecordStore:
         if marker and not remembers(marker, mine.clock, merged.clock):
             # The peer has a write by this node that the local record lacks. Drop the marker, so that the next put uses
             # a new actor and cannot repeat that write's version number.
-            self._count("actors_disowned")
+            self._count_event("actors_disowned")
             marker = 0
         merged_body = body if merged is theirs else encode_record(merged)
         self.write(key, merged_body, marker, synced, callback, argument, replaced)
@@ -301,4 +301,4 @@ class RecordStore:
         """Advance the hybrid logical clock to the times in a peer's record, unless they are too far ahead."""
         for sibling in record.siblings:
             if not self._hybrid_clock.observe(sibling.time, self._clock.wall_ms()):
-                self._count("clock_skew_refused")
+                self._count_event("clock_skew_refused")

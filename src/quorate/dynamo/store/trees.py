@@ -251,6 +251,7 @@ class Trees:
             self._default.update(key, delta)
 
     def _update_during_walk(self, key: bytes, delta: int) -> None:
+        """Apply a record's change to its tree, unless a running rebuild has yet to reach the key."""
         if self._damaged and key in self._damaged:
             del self._damaged[key]
         partition = key[0] << 8 | key[1]
@@ -366,16 +367,16 @@ class Trees:
                 break
             # Leave out malformed keys, which early releases may have stored. `node.upkeep.tombstones.sweep` reports
             # them.
-            digests[key] = self._digest(key, stored) if is_storage_key(key, self.partitions) else 0
+            digests[key] = self._verified_digest(key, stored) if is_storage_key(key, self.partitions) else 0
             size_bytes += len(stored)
             last = key
         # Add the queued writes, which the scan cannot see. Flushing them instead would run their callbacks in the
         # middle of this step.
         for key, queued in self._commits.queued_between(begin, upto):
-            digests[key] = self._digest(key, queued) if queued is not None else 0
+            digests[key] = self._verified_digest(key, queued) if queued is not None else 0
         return digests, last if upto != end else b""
 
-    def _digest(self, key: bytes, stored: bytes) -> int:
+    def _verified_digest(self, key: bytes, stored: bytes) -> int:
         """The digest of a stored record, or 0 if it is damaged. Also updates the list of damaged keys."""
         try:
             digest: int = unpack(key, stored)[0]

@@ -31,7 +31,9 @@ EPOCHS_MARGIN = 32_768
 
 class _StoredEpochs(msgspec.Struct, array_like=True):
     ceiling: int
+    """The first epoch that is not reserved."""
     floor: int
+    """The oldest epoch under which the node may still write."""
     former_floor: int = 0
     """The value of `floor` before this store was suspected of being restored from a backup, or 0. It applies again if
     the peers rule that out."""
@@ -58,6 +60,7 @@ class Epochs:
         """True if the store had no epoch counter yet."""
         if raw is None:
             self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
+            """`born` is the first epoch of this run. `floor` is the oldest epoch under which the node may write."""
         else:
             persisted = msgspec.msgpack.decode(raw, type=_StoredEpochs)
             self.born = self._unused_epoch_above(persisted.ceiling, engine.report.witness == Witness.AGREES)
@@ -76,7 +79,7 @@ class Epochs:
             self.floor, self._former_floor = self.born, self._former_floor or self.floor
         else:
             return
-        self._write(ceiling)
+        self._write_ceiling(ceiling)
 
     def start(self, ready: Callable[[], None]) -> None:
         """Reserve the first block of epochs, and call `ready` when the reservation is on disk."""
@@ -97,7 +100,7 @@ class Epochs:
         if self._former_floor:
             self.floor, self._former_floor = self._former_floor, 0
             try:
-                self._write(self._ceiling)
+                self._write_ceiling(self._ceiling)
             except StorageError as error:
                 self._on_failure(error)
 
@@ -169,12 +172,12 @@ class Epochs:
             done(error is None)
 
         try:
-            self._write(max(ceiling, self._ceiling))
+            self._write_ceiling(max(ceiling, self._ceiling))
             self._engine.sync(synced)
         except StorageError as error:
             synced(error)
 
-    def _write(self, ceiling: int) -> None:
+    def _write_ceiling(self, ceiling: int) -> None:
         self._ceiling = ceiling
         document = sealed(msgspec.msgpack.encode(_StoredEpochs(ceiling, self.floor, self._former_floor)))
         self._engine.write([(Space.META, EPOCH_KEY, document)])

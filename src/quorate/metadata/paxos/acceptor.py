@@ -64,6 +64,7 @@ class Acceptor:
         return self._ledger.hold(Assent(message.base, message.ballot))
 
     def _refused(self, sender: int, message: Prepare | Accept) -> HeldReply[Reply] | None:
+        """Return the refusal to send for `message`, or None if this acceptor may act on it."""
         state, base, ballot = self._ledger.now, message.base, message.ballot
         if ballot.member != sender or not 1 <= ballot.round <= ROUND_MAX:
             raise PeerError(

@@ -71,6 +71,7 @@ class RingChain:
 
     @property
     def memory(self) -> Memory:
+        """How much this node remembers of its Paxos votes."""
         return Memory(self._ledger.now.memory)
 
     @property

@@ -48,7 +48,9 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     ring: RingValue
     memory: int
+    """A `Memory` value: how much this node remembers of its votes."""
     promised: Ballot = NO_BALLOT
+    """The highest ballot that this node has promised for the next ring."""
     accepted: Accepted | None = None
     younger_from: int = 0
     """A ring version that this node reached after it lost its votes. A ring that `quorate force` derives from this
@@ -76,6 +78,7 @@ class Ledger:
 
     def __init__(self, saved: LedgerState) -> None:
         self.now = saved
+        """The current state, which may not be on disk yet."""
         self.durable = saved
         self.serial = self.durable_serial = 0
         """The number of state changes up to `now` (`serial`), and up to `durable` (`durable_serial`)."""

@@ -62,6 +62,8 @@ class End(IntEnum):
 
 
 class Outcome(msgspec.Struct, frozen=True):
+    """The result of one attempt to decide a ring."""
+
     end: End
     highest: Ballot
     """The highest ballot that the attempt has seen, including its own."""
@@ -77,6 +79,7 @@ class Proposer:
         """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""
         assert ballot.member in base.voters and not succession_fault(base, value)
         self.base = base
+        """The ring whose successor this attempt proposes."""
         self.ballot = ballot
         self.value = value
         """The proposed ring. If a voter's `Promise` reports an earlier vote, the ring of that vote replaces it."""
@@ -141,6 +144,7 @@ class Proposer:
         return [(voter, self._question(None)) for voter in self.base.voters]
 
     def _question(self, catch_up: RingValue | None) -> Prepare | Accept:
+        """Build this attempt's request to a voter: `Prepare` in phase 1, and `Accept` in phase 2."""
         if self._accepting_voters is None:
             return Prepare(self.base.id, self.ballot, catch_up)
         return Accept(self.base.id, self.ballot, self.value, catch_up)

@@ -48,6 +48,7 @@ class RingId(_Value, frozen=True):
     """Identifies a decided ring. Two rings with the same position and different digests are a *fork*."""
 
     forced: Count
+    """The number of times that `quorate force` has imposed a ring."""
     version: Count
     digest: Hash
 
@@ -62,6 +63,7 @@ class RingValue(_Value, frozen=True):
 
     cluster_id: Text
     forced: Count
+    """The number of times that `quorate force` has imposed a ring."""
     version: Count
     voters: Annotated[tuple[Number, ...], Meta(max_length=MEMBERS_MAX)]
     """The member numbers of the voters, ascending."""
@@ -102,21 +104,28 @@ class Prepare(PeerMessage, frozen=True, tag=30):
     """
 
     base: RingId
+    """The ring whose successor is being decided."""
     ballot: Ballot
     catch_up: RingValue | None = None
+    """The ring `base` itself, for a voter that has only an older ring."""
 
 
 class Accept(PeerMessage, frozen=True, tag=31):
     """Phase 2: asks a voter to vote for `value` as the successor of `base`."""
 
     base: RingId
+    """The ring whose successor is being decided."""
     ballot: Ballot
     value: RingValue
     catch_up: RingValue | None = None
+    """The ring `base` itself, for a voter that has only an older ring."""
 
 
 class Promise(PeerMessage, frozen=True, tag=32):
+    """Answers a `Prepare`: the voter will ignore lower ballots. `accepted` is its vote so far."""
+
     base: RingId
+    """The ring whose successor is being decided."""
     ballot: Ballot
     accepted: Accepted | None
 
@@ -125,6 +134,7 @@ class Assent(PeerMessage, frozen=True, tag=33):
     """Confirms that the vote requested by an `Accept` is durable."""
 
     base: RingId
+    """The ring whose successor is being decided."""
     ballot: Ballot
 
 
@@ -144,7 +154,10 @@ class Reason(IntEnum):
 
 
 class Refusal(PeerMessage, frozen=True, tag=34):
+    """Refuses a `Prepare` or an `Accept`. `reason` is a `Reason`."""
+
     base: RingId
+    """The ring whose successor is being decided."""
     ballot: Ballot
     reason: Small
     promised: Ballot = NO_BALLOT
@@ -188,6 +201,7 @@ class RingAsk(PeerMessage, frozen=True, tag=38):
     """Asks the receiver to send its ring, if that is newer than the sender's, or differs at the same version."""
 
     forced: Count
+    """The number of times that `quorate force` has imposed a ring."""
     version: Count
     digest: Hash = 0
     """The digest of the sender's ring. Older releases send 0."""

@@ -87,6 +87,7 @@ class JointPlacement(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def changing(self) -> bool:
+        """True if the running plan gives the partition other replicas."""
         return len(self.sides) > 1
 
     def stores(self, number: int) -> bool:
@@ -118,6 +119,7 @@ class JointPlacements:
             self._last_resort = (*transition.joining, *transition.leaving)
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
+        """Return the placement of `partition` for the buckets of `scheme`."""
         made = self._placements_by_scheme.get(scheme)
         if made is None:
             made = self._placements_by_scheme[scheme] = [None] * self.ring.partitions

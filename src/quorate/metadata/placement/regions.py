@@ -147,15 +147,15 @@ class CombinedLists:
     """
 
     def __init__(self, lists: Sequence[PreferenceLists]) -> None:
-        self._lists = lists
+        self._lists_by_region = lists
 
     def of(self, partition: int, n: int) -> PreferenceList:
         """Return the preference list of `partition`, with `n` replicas in each region."""
-        fallbacks = [number for lists in self._lists for number in lists.of(partition, n).fallbacks]
+        fallbacks = [number for lists in self._lists_by_region for number in lists.of(partition, n).fallbacks]
         return PreferenceList(self.replicas(partition, n), tuple(fallbacks))
 
     def replicas(self, partition: int, n: int) -> tuple[int, ...]:
-        rows = zip_longest(*(lists.replicas(partition, n) for lists in self._lists))
+        rows = zip_longest(*(lists.replicas(partition, n) for lists in self._lists_by_region))
         return tuple([number for row in rows for number in row if number is not None])
 
 
@@ -167,17 +167,18 @@ class RegionalLists:
         self._ring = ring
         self._regions = regions
         self._sizes = sizes_of(ring)
-        self._lists: dict[str, PreferenceLists] = {}
+        self._lists_by_region: dict[str, PreferenceLists] = {}
         self._storing_cache: dict[tuple[int, int], list[str]] = {}
 
     def of(self, region: str) -> PreferenceLists:
         """Return the preference lists of `region`, which must have members in this ring."""
-        found = self._lists.get(region)
+        found = self._lists_by_region.get(region)
         if found is None:
-            found = self._lists[region] = PreferenceLists(in_region(self._ring, region))
+            found = self._lists_by_region[region] = PreferenceLists(in_region(self._ring, region))
         return found
 
     def has(self, region: str) -> bool:
+        """True if `region` has members in this ring."""
         return region in self._sizes
 
     def storing_regions(self, n: int, bits: int = ALL) -> list[str]:

@@ -124,7 +124,7 @@ def may_advance(
     unfilled: dict[int, bool] = {}
     partitions = 0
     for pair, count, concerned in _affected_replica_sets(placements, quorums):
-        missing = _awaited(placements, pair, whole, spared, concerned)
+        missing = _awaited_bootstraps(placements, pair, whole, spared, concerned)
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
@@ -164,7 +164,7 @@ def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequ
             needed.update(dict.fromkeys(away, True))
         if not bootstrapped:
             whole = [number for number in pair[1] if number not in down]
-            needed.update(dict.fromkeys(_awaited(placements, pair, whole, spared, concerned), True))
+            needed.update(dict.fromkeys(_awaited_bootstraps(placements, pair, whole, spared, concerned), True))
     return sorted(needed)
 
 
@@ -179,7 +179,7 @@ def _affected_replica_sets(
             yield pair, count, alike if pair[0] != pair[1] else changed
 
 
-def _awaited(
+def _awaited_bootstraps(
     placements: JointPlacements, pair: Change, whole: Collection[int], spared: Collection[int], alike: Sequence[Quorum]
 ) -> list[int]:
     """Return the new replicas in `pair` whose bootstrap the plan must still wait for.

@@ -88,7 +88,7 @@ def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quo
     check_steady(ring)
     for joiner in joiners:
         _check_newcomer(ring, joiner)
-    return _plan(ring, "join", [*ring.members, *joiners], quorums, [])
+    return _build_plan(ring, "join", [*ring.members, *joiners], quorums, [])
 
 
 def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quorum], stopped: bool = False) -> Plan:
@@ -100,7 +100,7 @@ def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quoru
         if len(leavers) > 1:
             raise CallerError("cannot remove all members: a cluster needs at least one")
         raise CallerError(f"cannot remove '{leavers[0].name}', because it is the only member. Add another node first")
-    return _plan(ring, "leave", staying, quorums, list(numbers) if stopped else [])
+    return _build_plan(ring, "leave", staying, quorums, list(numbers) if stopped else [])
 
 
 def plan_replace(
@@ -125,7 +125,7 @@ def plan_replace(
         elif places[member.number] < len(newcomers):
             members.append(newcomers[places[member.number]])
     members += newcomers[len(places) :]
-    return _plan(ring, "replace", members, quorums, list(numbers) if stopped else [])
+    return _build_plan(ring, "replace", members, quorums, list(numbers) if stopped else [])
 
 
 def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: Sequence[Quorum]) -> Plan:
@@ -133,7 +133,7 @@ def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: 
     check_steady(ring)
     changed = _members(ring, numbers)
     members = [replace(member, weight=weight) if member in changed else member for member in ring.members]
-    return _plan(ring, "weight", members, quorums, [])
+    return _build_plan(ring, "weight", members, quorums, [])
 
 
 def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str, quorums: Sequence[Quorum]) -> Plan:
@@ -151,7 +151,7 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
         raise CallerError("the node already has this host and zone")
     if max(len(host), len(zone)) > MEMBER_TEXT_CHARACTERS_MAX or not (host + zone).isprintable():
         raise CallerError(f"a host or zone must have at most {MEMBER_TEXT_CHARACTERS_MAX} printable characters")
-    return _plan(ring, "relocate", members, quorums, [])
+    return _build_plan(ring, "relocate", members, quorums, [])
 
 
 def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
@@ -169,7 +169,7 @@ def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quor
     if name in known:
         raise CallerError(f"a region named '{name}' already exists. Choose another name")
     members = [replace(one, region=name) if one.region == region else one for one in ring.members]
-    return _plan(ring, "relocate", members, quorums, [])
+    return _build_plan(ring, "relocate", members, quorums, [])
 
 
 def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum]) -> tuple[StagedRing, list[str]]:
@@ -219,11 +219,13 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
     return replace(steady_ring(ring, plan.after), last_number=joint.last_number)
 
 
-def _plan(ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence[Quorum], stopped: list[int]) -> Plan:
+def _build_plan(
+    ring: StagedRing, kind: Kind, members: list[Member], quorums: Sequence[Quorum], stopped: list[int]
+) -> Plan:
     counts = sorted({quorum.n for quorum in quorums})
     assert counts, "a cluster has default properties, so some n is in use"
     check_members(members)
-    _check_room(ring, members, counts, stopped)
+    _check_enough_members(ring, members, counts, stopped)
     after = claim_regions(side_of(ring), members, ring.partitions, counts[-1])
     moves: list[Move] = []
     fewest = 0
@@ -312,7 +314,9 @@ def _check_newcomer(ring: StagedRing, newcomer: Member) -> None:
         )
 
 
-def _check_room(ring: StagedRing, members: Sequence[Member], counts: Sequence[int], stopped: Sequence[int]) -> None:
+def _check_enough_members(
+    ring: StagedRing, members: Sequence[Member], counts: Sequence[int], stopped: Sequence[int]
+) -> None:
     """Raise `CallerError` if `members` would leave fewer replicas, or fewer hosts for them, than the ring has now."""
     short = shortage(ring.members, members, counts)
     if not short:

@@ -135,6 +135,7 @@ class ObjectStore:
 
     @cached_property
     def _store(self) -> S3Store:
+        """The S3 client, which is created on first use."""
         require_credentials(os.environ)
         for names, pattern, form in _SETTINGS:
             for name in filter(os.environ.__contains__, names):

@@ -134,6 +134,7 @@ class Backup(msgspec.Struct):
 
     @property
     def readable(self) -> dict[str, Part]:
+        """The parts whose records can be read, by node: the intact ones, and those with damaged tables."""
         return {**self.parts, **self.damaged}
 
     @property

@@ -209,7 +209,7 @@ class BackupReader:
     def _intact_records(self, node: str, space: Space, prefix: bytes) -> Iterator[StoredRecord]:
         """Yield the intact records under `prefix` in the part of `node`, and record the gaps."""
         snapshot, note, has_hints = self._snapshots[node], partial(self._record_gap, node), space == Space.HINTS
-        for start, end in self._ranges():
+        for start, end in self._key_ranges():
             for key, stored in readable_pairs(snapshot, space, prefix + start, prefix + end, note):
                 try:
                     yield _hint_as_record(key, stored) if has_hints else (key, unpack(key, stored)[2])
@@ -224,7 +224,7 @@ class BackupReader:
         if len(gaps) > GAPS_MAX:
             gaps[:] = [Gap(Space.DATA, b"", END)]
 
-    def _ranges(self) -> Iterator[tuple[bytes, bytes]]:
+    def _key_ranges(self) -> Iterator[tuple[bytes, bytes]]:
         if not self._bucket:
             yield b"", PAGES
             return
@@ -251,6 +251,8 @@ class BackupPages:
         """The key of the last collection looked up, and its page log in each part. Some pages exist only there."""
 
     def of(self, key: bytes) -> PageSet:
+        """Return a `PageSet` that loads the pages of the collection `key` from the backup."""
+
         def rows(page: bytes) -> Rows | None:
             encoded = self._encoded(key, page)
             return None if encoded is None else rows_in(encoded)

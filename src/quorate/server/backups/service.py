@@ -52,12 +52,14 @@ class _PartState:
         self.folder = folder
         self.backup_id = backup_id
         self.at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        """When the part was begun, in UTC and ISO 8601."""
         region = region_of(node.ring(), node.self_number())
         self.members = [member.name for member in node.ring().members if member.region == region or not regional]
         self.metadata = msgspec.msgpack.encode(node.view.metadata.public()).hex()
         self.users = dict(node.view.metadata.users)
         lacks_transactions = node.storage.emptied.affects_live_keys
         self.unfilled = sorted(range(node.view.ring.partitions) if lacks_transactions else node.bootstrap.partitions)
+        """The partitions in which this node may lack writes."""
         self.traces = node.storage.registers.traced.traces()
         self.receives_hints = bool(node.bootstrap.peers_with_hints)
         self.paused = node.backup_pause.holds_for_backup
@@ -87,6 +89,7 @@ class BackupService:
         self._node = node
         self._copy_store = copy_store
         self._copy = copy = directory.store_path / "backup"
+        """The folder for the temporary copy of the store."""
         self._last_path = directory.path / LAST_BACKUP_NAME
         self._is_pruning = False
         self._scheduler = scheduler
@@ -145,6 +148,7 @@ class BackupService:
         self._node.backup_pause.seal(on_sealed)
 
     def pause(self, stage: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Handle one `stage` of the pause of transactions that a consistent backup needs."""
         node, pause = self._node, self._node.backup_pause
         answer = Admin({"needed": node.view.has_registers})
         if stage == "DRAIN" and answer.document["needed"]:
@@ -189,6 +193,7 @@ class BackupService:
         self._in_thread(remove, f"cannot remove old backups from {folder}", reply)
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
+        """Store the start time of the latest good backup, which the alert for overdue backups uses."""
         if not is_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return

@@ -75,7 +75,7 @@ class Writer(ABC, Generic[Target]):
     full: bool
     describe: Callable[[list[StoredFile]], Part]
     progress: Progress
-    _due_s: float = 0.0
+    _next_piece_s: float = 0.0
     """The monotonic time at which the rate limit allows the next piece."""
 
     def write(self, copy_store: Callable[[Path], None], copy: Path) -> None:
@@ -162,9 +162,9 @@ class Writer(ABC, Generic[Target]):
         """Yield the content of `source` at a limited rate. Raises `BackupFailed` if the node is stopping."""
         for piece in pieces(source):
             now_s = time.monotonic()
-            self._due_s = max(self._due_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX)
-            self._due_s += len(piece) / BACKUP_BYTES_PER_S_MAX
-            if self.progress.cancelled.wait(max(0.0, self._due_s - now_s)):
+            self._next_piece_s = max(self._next_piece_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX)
+            self._next_piece_s += len(piece) / BACKUP_BYTES_PER_S_MAX
+            if self.progress.cancelled.wait(max(0.0, self._next_piece_s - now_s)):
                 raise BackupFailed("the node was stopped")
             yield piece
 

@@ -259,7 +259,7 @@ class Waiting:
                 self._all_asked = self._has_answer
                 for address in self._next_addresses():
                     if address not in self._ask_tasks:
-                        self._ask_tasks[address] = asyncio.create_task(self._ask(address))
+                        self._ask_tasks[address] = asyncio.create_task(self._send_candidacy(address))
                 await unless_stopped(self._wake, stopping, CANDIDACY_INTERVAL_MS / 1000)
                 self._log_founders()
         finally:
@@ -279,7 +279,7 @@ class Waiting:
         self._asked_up_to += len(chosen)
         return chosen
 
-    async def _ask(self, address: str) -> None:
+    async def _send_candidacy(self, address: str) -> None:
         asked_s = asyncio.get_running_loop().time()
         self._silent_addresses.discard(address)
         candidate = None

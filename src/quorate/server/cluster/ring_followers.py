@@ -50,25 +50,25 @@ class ClusterFileUpdater:
             return
         self._file_to_write = self.kept.with_ring(ring)
         if self._write_task is None:
-            self._write_task = asyncio.get_running_loop().create_task(self._write())
+            self._write_task = asyncio.get_running_loop().create_task(self._write_pending_file())
 
     async def written(self) -> None:
         """Return when the file has the newest ring, or could not be written."""
         if self._write_task is not None:
             await self._write_task
 
-    async def _write(self) -> None:
+    async def _write_pending_file(self) -> None:
         while (wanted := self._file_to_write) is not None:
             self._file_to_write = None
             if wanted != self.kept:
                 try:
-                    await asyncio.to_thread(self._replace, wanted)
+                    await asyncio.to_thread(self._replace_file, wanted)
                     self.kept = wanted
                 except StartupError as error:
                     log.warning("%s; the ring is still saved in the node's store", error)
         self._write_task = None
 
-    def _replace(self, wanted: ClusterFile) -> None:
+    def _replace_file(self, wanted: ClusterFile) -> None:
         if self.directory.identity_path.exists():
             write_cluster_file(self.directory.cluster_path, wanted)
             if self.shared:
@@ -92,7 +92,9 @@ class SecretsInUse:
     configured: str
     """The secret in the node's configuration, or empty."""
     data: str
+    """The path of the node's data directory, for messages."""
     use: Callable[[Credentials], None]
+    """Called with the new credentials when the secrets change."""
     _known_secrets: list[ClusterSecret] = field(default_factory=list)
 
     def on_ring(self, ring: RingValue) -> None:

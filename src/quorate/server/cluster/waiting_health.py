@@ -34,6 +34,7 @@ class _NoStore:
         self._activity = doing
 
     def lacking(self) -> str:
+        """Return why this node is not ready."""
         return f"this node is {self._activity()}"
 
     def count(self, event: str) -> None:

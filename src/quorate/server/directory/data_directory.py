@@ -194,7 +194,7 @@ class DataDirectory:
         """Store `identity`. During a migration it gets the newest format, so that no earlier release opens the
         directory. Raises `StartupError`."""
         level = identity.feature_level
-        self._write(self.identity_path, identity, level if level >= FEATURE_LEVEL_MIN else FEATURE_LEVEL_MAX)
+        self._write_document(self.identity_path, identity, level if level >= FEATURE_LEVEL_MIN else FEATURE_LEVEL_MAX)
 
     def require_level(self, level: int) -> None:
         """Make programs below this feature level refuse the directory. Raises `StartupError`."""
@@ -212,14 +212,14 @@ class DataDirectory:
     def save_candidate(self, candidate: Candidate) -> None:
         """Store the waiting candidate. Raises `StartupError` if the write fails."""
         assert self.identity() is None, "a member is no candidate"
-        self._write(self.candidate_path, candidate)
+        self._write_document(self.candidate_path, candidate)
 
     def retire(self, retirement: Retirement) -> None:
         """Mark the directory as retired, so that no node starts in it again. Raises `StartupError` if the write
         fails."""
-        self._write(self.path / RETIRED_NAME, retirement)
+        self._write_document(self.path / RETIRED_NAME, retirement)
 
-    def _write(self, path: Path, document: msgspec.Struct, level: int = FIRST_LEVEL) -> None:
+    def _write_document(self, path: Path, document: msgspec.Struct, level: int = FIRST_LEVEL) -> None:
         try:
             write_document(path, document, level)
         except OSError as error:
@@ -308,8 +308,8 @@ def restrict_to_owner(directory: Path) -> None:
     Refusing such a directory instead would break containers, where it often belongs to another user, and its group
     needs access.
     """
-    closed = [path for path in _contents(directory) if _close(path)]
-    if _close(directory) and closed:
+    closed = [path for path in _contents(directory) if _remove_others_access(path)]
+    if _remove_others_access(directory) and closed:
         log.warning("other users of this machine could read %s; access is now restricted to its owner", directory)
 
 
@@ -321,7 +321,7 @@ def _contents(directory: Path) -> Iterator[Path]:
         yield from (Path(parent) / name for name in files)
 
 
-def _close(path: Path) -> bool:
+def _remove_others_access(path: Path) -> bool:
     """Remove other users' access to `path`. Return False if they had none, or if `path` belongs to another user."""
     with contextlib.suppress(OSError):
         status = path.lstat()

@@ -65,6 +65,7 @@ class Certificate(NamedTuple):
         return self.expires_s - time.time() < EXPIRES_SOON_S
 
     def validity(self) -> str:
+        """Return a sentence that says when the certificate expires, and asks for a renewal if that is soon."""
         text = f"{self.path} expires on {_date(self.expires_s)}"
         return f"{text}. Renew it" if self.expires_soon() else text
 
@@ -75,12 +76,12 @@ def read_certificate(configuration: NodeConfiguration) -> Certificate:
     key = Path(configuration.tls_key or path)
     authority = Path(configuration.tls_client_ca) if configuration.tls_client_ca else None
     try:
-        leaf = x509.load_pem_x509_certificates(_bytes(path, "tls_certificate"))[0]
+        leaf = x509.load_pem_x509_certificates(_read_setting_file(path, "tls_certificate"))[0]
     except ValueError as error:
         raise StartupError(f"tls_certificate {path} is not a certificate in PEM format: {error}") from None
-    _bytes(key, "tls_key")
+    _read_setting_file(key, "tls_key")
     if authority is not None:
-        _bytes(authority, "tls_client_ca")
+        _read_setting_file(authority, "tls_client_ca")
     return Certificate(
         path,
         _context(path, key, authority),
@@ -125,7 +126,7 @@ def _names(leaf: x509.Certificate) -> tuple[str, ...]:
     return (*hosts, *map(str, names.get_values_for_type(x509.IPAddress)))
 
 
-def _bytes(path: Path, setting: str) -> bytes:
+def _read_setting_file(path: Path, setting: str) -> bytes:
     with raise_os_errors_as(StartupError, f"cannot read {setting} {path}"):
         return path.read_bytes()
 
@@ -239,6 +240,7 @@ class PeerCertificate:
         self._files = WatchedFiles(configuration.peer_certificate, configuration.peer_key, configuration.peer_authority)
         self.tls = peer_tls(configuration)
         self.use: Callable[[PeerTls], None] = lambda tls: None
+        """Called with the new TLS settings after a reload."""
 
     def reload(self) -> None:
         """Read the certificate files again, and use them for new connections if they are valid."""
@@ -275,16 +277,16 @@ class WatchedFiles:
 
     def __init__(self, *names: str) -> None:
         self._paths = [Path(name) for name in names if name]
-        self._read = self._seen = self._versions()
+        self._versions_when_read = self._seen = self._versions()
 
     def mark_read(self) -> None:
-        self._read = self._versions()
+        self._versions_when_read = self._versions()
 
     async def changed(self) -> bool:
         """Return True if the files have changed since they were read, but not since the previous call."""
         # Use a thread, because a network file system may hang.
         before, self._seen = self._seen, await in_thread(self._versions)
-        return self._seen == before != self._read
+        return self._seen == before != self._versions_when_read
 
     def _versions(self) -> list[tuple[int, int, int] | None]:
         found: list[tuple[int, int, int] | None] = []

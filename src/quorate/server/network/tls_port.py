@@ -24,6 +24,7 @@ from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIME
 TLS_HANDSHAKE: Final = b"\x16"
 _ACCEPTED_PER_ITERATION: Final = 16
 _PAUSE_S: Final = 1.0
+"""How long the port pauses after it has failed to accept a client."""
 _READ_BYTES: Final = 65_536
 
 log = logging.getLogger("quorate.server")
@@ -41,8 +42,11 @@ class TlsPort:
     make_protocol: Callable[[], asyncio.Protocol]
     context: Callable[[], ssl.SSLContext]
     plain: Callable[[], bool]
+    """Returns True while clients may connect without TLS."""
     refusal: bytes
+    """The error that is sent to a client that connects without TLS."""
     count: Callable[[str], None]
+    """Counts an event in the node's metrics."""
     arriving_max: int
 
     def __post_init__(self) -> None:
@@ -50,7 +54,7 @@ class TlsPort:
         self._arriving: dict[asyncio.Task[None], None] = {}
         """The tasks of clients that are still in their handshake, the oldest first."""
         self._pause: asyncio.TimerHandle | None = None
-        self._listen()
+        self._start_accepting()
 
     def close(self) -> None:
         """Stop accepting clients, and close those that are still in their handshake. Safe to call twice."""
@@ -63,7 +67,7 @@ class TlsPort:
         for task in self._arriving:
             task.cancel()
 
-    def _listen(self) -> None:
+    def _start_accepting(self) -> None:
         self._pause = None
         self._loop.add_reader(self.listener, self._accept)
 
@@ -77,7 +81,7 @@ class TlsPort:
             except OSError as error:
                 log.warning("not accepting clients for one second: %s", error.strerror)
                 self._loop.remove_reader(self.listener)
-                self._pause = self._loop.call_later(_PAUSE_S, self._listen)
+                self._pause = self._loop.call_later(_PAUSE_S, self._start_accepting)
                 return
             client.setblocking(False)
             if len(self._arriving) >= self.arriving_max:

@@ -61,6 +61,7 @@ class Compactor:
         self.usage = Usage()
         """The store's disk usage at the last check."""
         self.compactions = 0
+        """The number of compactions that have been run."""
 
     def start(self, has_failed: Callable[[], object]) -> None:
         """Start the thread. `has_failed()` must return true once the store may no longer be written."""

@@ -40,6 +40,7 @@ class LineWriter:
     def __init__(self, descriptor: int) -> None:
         self._unwritten = b""
         self.dropped = 0
+        """The number of lines that were dropped, and not yet reported, because the output was blocked."""
         self._send: Callable[[bytes], int] = partial(os.write, descriptor)
         with suppress(OSError):  # Ignore a descriptor that is already closed.
             self._stop_blocking(descriptor)
@@ -87,6 +88,8 @@ class LineWriter:
 
 
 class EventWriter:
+    """Writes the node's events to stdout, one JSON object a line."""
+
     def __init__(self, name: str) -> None:
         self._name = name
         self._lines = LineWriter(STDOUT)

@@ -31,6 +31,7 @@ class SupervisorLine(msgspec.Struct, frozen=True):
     answer: LocalNodes | None = None
     refusal: LocalRefusal | None = None
     do: str = ""
+    """The supervisor's order, such as "cut" or "partition". Empty in a reply."""
     members: tuple[int, ...] = ()
     """For the order `partition`: the members on the other side. Empty if the partition has ended."""
 
@@ -47,20 +48,24 @@ class Supervision:
     emit: Callable[..., None]
     scheduler: Scheduler
     cut_off: Callable[[bool], None]
+    """Cuts all of the node's peer connections if called with True, and restores them with False."""
     cut_from: Callable[[Sequence[int]], None] = lambda members: None
+    """Cuts the node's connections to the given members."""
     _last_request_id: int = 0
     _waiting: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
     def nodes(self, reply: Reply) -> None:
-        self._ask(reply)
+        """Ask the supervisor for the state of the local nodes."""
+        self._ask_supervisor(reply)
 
     def act(self, node: str, action: LocalAction, reply: Reply) -> None:
+        """Ask the supervisor to apply `action` to the local node `node`."""
         if node == self.name and action in ("pause", "kill"):
             reply(
                 LocalRefusal("refused", f"{node} would be unable to answer afterwards; use another node to {action} it")
             )
             return
-        self._ask(reply, node=node, action=action)
+        self._ask_supervisor(reply, node=node, action=action)
 
     def on_line(self, line: bytes) -> None:
         """Handle a line from the supervisor. An invalid line is logged and dropped."""
@@ -80,7 +85,7 @@ class Supervision:
             timer.cancel()
             reply(answer)
 
-    def _ask(self, reply: Reply, **fields: Any) -> None:
+    def _ask_supervisor(self, reply: Reply, **fields: Any) -> None:
         if len(self._waiting) >= QUESTIONS_MAX:
             reply(LocalRefusal("unavailable", "too many requests are waiting for `quorate up`; try again"))
             return

@@ -12,7 +12,7 @@ from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.interface.store import Store
 from quorate.node.node import Node
 
-WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
+PEER_WAIT_S: Final = (RECONNECT_DELAY_MAX_MS + 500) / 1000
 """How long a starting node waits for its peers: one reconnect delay, and time for the handshake."""
 _POLL_S: Final = 0.01
 
@@ -56,7 +56,7 @@ def awaited_peers(node: Store) -> list[int]:
     return [number for number in near if number != node.self_number()]
 
 
-async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = WAIT_S) -> None:
+async def wait_for_peers(node: Store, stopping: asyncio.Event, wait_s: float = PEER_WAIT_S) -> None:
     """Wait until the node's peers are reachable, `stopping` is set, or `wait_s` have passed.
 
     Members with a higher number connect to this node, and pause between their attempts. Until they are connected, the

@@ -56,7 +56,7 @@ class ConfigurationReloader:
         configuration: NodeConfiguration,
         load: Callable[[], NodeConfiguration] | None,
     ) -> None:
-        self._load = load
+        self._load_configuration = load
         self._current_settings = configuration
         """The settings in effect."""
         self._file_settings = configuration
@@ -71,11 +71,11 @@ class ConfigurationReloader:
     def reload(self) -> None:
         for read in self.read_files:
             read()
-        if self._load is None:
+        if self._load_configuration is None:
             log.warning("SIGHUP: this node was started without --config, so there is no file to read again")
             return
         try:
-            wanted = self._load()
+            wanted = self._load_configuration()
         except StartupError as error:
             log.error("the configuration was not changed: %s", error)
             return
